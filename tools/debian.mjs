@@ -10,6 +10,7 @@ export const NEEDED = ['redis-server', 'etcd-server', 'etcd-client', 'openssl']
 /** Packages that some tests need. Without them, these tests are skipped. */
 const USEFUL = [
   'chromium',
+  'fish',
   'galera-4',
   'gcc',
   'libc6-dev',
@@ -20,6 +21,7 @@ const USEFUL = [
   'postgresql',
   'python3',
   'tmux',
+  'zsh',
 ]
 
 /**

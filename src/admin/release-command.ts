@@ -4,7 +4,7 @@ import {
   isDetachedOwner,
   isForeignOwner,
 } from '../core/request/owner-info.ts'
-import { quoteForShell, stripControlChars } from '../util/format.ts'
+import { formatCommand } from '../util/shell.ts'
 
 /**
  * Formats a shell command that frees a lock. A holder that is still renewing gets a release
@@ -13,8 +13,8 @@ import { quoteForShell, stripControlChars } from '../util/format.ts'
  *
  * @param url - The server's URL without its password, so that the command reaches the same server.
  * @param mustForce - Whether a request is useless, as for a waiter, or a holder that has ignored one.
- * @returns `undefined` if the name has invisible characters, which cannot be copied, or if the
- *   holder is not a holdfast client.
+ * @returns `undefined` if the name is not safe to paste into a shell, or if the holder is not a
+ *   holdfast client.
  */
 export function formatReleaseCommand(
   { name, kind }: { readonly name: string; readonly kind: string },
@@ -22,7 +22,7 @@ export function formatReleaseCommand(
   url: string | undefined,
   mustForce = false,
 ): string | undefined {
-  if (stripControlChars(name) !== name || isForeignOwner(holder.owner)) return undefined
+  if (isForeignOwner(holder.owner)) return undefined
   // A lock, a semaphore and an election may share a name. The CLI tries the lock first, so only the
   // other two need `--kind`.
   const kindFlag = kind === 'lock' ? '' : ` --kind ${kind}`
@@ -31,11 +31,7 @@ export function formatReleaseCommand(
     canReceiveReleaseRequest(holder) && !mustForce
       ? ` --request${kindFlag}`
       : ` --force --fencing-token ${holder.fencingToken}${waiterFlag}`
-  const options = `${actionFlags}${url === undefined ? '' : ` --url ${quoteForShell(url)}`}`
-  // A name that looks like an option must come last, after `--`.
-  return name.startsWith('-')
-    ? `holdfast release${options} -- ${quoteForShell(name)}`
-    : `holdfast release ${quoteForShell(name)}${options}`
+  return formatCommand('release', name, url, actionFlags)
 }
 
 /** Whether a holdfast client still renews the lease. The server cannot tell whether it listens. */

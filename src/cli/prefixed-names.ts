@@ -4,7 +4,8 @@
  */
 import type { Locks } from '../locks.ts'
 import { realRuntime } from '../runtime/runtime.ts'
-import { quoteForShell, stripControlChars } from '../util/format.ts'
+import { stripControlChars } from '../util/format.ts'
+import { quoteForShell } from '../util/shell.ts'
 
 const MAX_MATCHES = 5
 /** Limits the scan of a server with very many locks. */
@@ -35,8 +36,8 @@ export async function describePrefixedNames(
     (await search(locks.admin.list())) && search(locks.admin.listJobs()))().catch(() => false)
   const advice = 'If the application sets a prefix, pass the full name'
   if (matches.size === 0) return isComplete ? undefined : advice
-  const fullNames = [...matches].sort().map((each) => quoteForShell(stripControlChars(each)))
-  return `${advice}: ${fullNames.join(' or ')}`
+  const fullNames = [...matches].sort().map((each) => quoteForShell(each) ?? 'one that ls shows')
+  return `${advice}: ${[...new Set(fullNames)].join(' or ')}`
 }
 
 /** Ignores a match within a word or a number, such as `1` in `order:11`. */

@@ -3,7 +3,8 @@ import { describeUnlistedLocks, listRecentForceReleases, withoutRetries } from '
 import { getWorseStatus, needsAttention } from '../admin/statuses.ts'
 import type { QueueKind } from '../core/request/options.ts'
 import type { Runtime } from '../runtime/runtime.ts'
-import { escapeControlChars, formatCount, formatElapsed, quoteForShell } from '../util/format.ts'
+import { escapeControlChars, formatCount, formatElapsed } from '../util/format.ts'
+import { formatCommand } from '../util/shell.ts'
 import type { DashboardSnapshot, JobRow, LockRow, PageQuery } from './api-types.ts'
 import { ReadThrottle } from './read-throttle.ts'
 import { RowCache } from './row-cache.ts'
@@ -116,8 +117,7 @@ export class SnapshotSource {
       listingCaveat: describeUnlistedLocks(this.#admin),
       allowsRelease,
       demoCommand:
-        url &&
-        `holdfast run ${quoteForShell(`${this.#target.prefix}demo`)} --url ${quoteForShell(url)} -- sleep 60`,
+        url && formatCommand('run', `${this.#target.prefix}demo`, url)?.concat(' -- sleep 60'),
       totals: {
         problemCount: [...locks, ...jobs, ...elections].filter(({ status }) =>
           needsAttention(status),

@@ -35,13 +35,6 @@ export function toPrintableJson(value: unknown, indent?: number): string {
   )
 }
 
-/** Quotes a string for a POSIX shell. */
-export function quoteForShell(name: string): string {
-  const text = stripControlChars(name)
-  const isPlain = /^[\w@%+=:,./-]+$/.test(text) && !text.startsWith('-')
-  return isPlain ? text : `'${text.replaceAll("'", String.raw`'\''`)}'`
-}
-
 /** Formats elapsed time as `14s`, `7m 05s`, `2h 5m` or `3d 4h`. */
 export function formatElapsed(ms: number): string {
   const totalSeconds = Math.max(0, Math.floor(ms / 1000))

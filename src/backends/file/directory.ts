@@ -19,7 +19,7 @@ import { homedir, userInfo } from 'node:os'
 import { dirname, isAbsolute, join, resolve } from 'node:path'
 import { BackendError } from '../../errors.ts'
 import { IS_LINUX, IS_WINDOWS } from '../shared/platform.ts'
-import { quoteForShell } from '../../util/format.ts'
+import { quoteForShell } from '../../util/shell.ts'
 import { UNUSABLE_DIRECTORY_ADVICE, toFileError } from './errors.ts'
 
 /** A write takes milliseconds, so a temporary file this old was left by a dead process. */
@@ -198,7 +198,7 @@ function assertSafePermissions(directory: string, isShared: boolean): void {
   if ((stat.mode & forbiddenBits) !== 0) {
     const isOpenToAll = (stat.mode & 0o002) !== 0
     const writers = isOpenToAll ? 'all users' : 'other users'
-    const command = `chmod ${isShared ? 'g+w,o-w' : 'go-w'} ${quoteForShell(directory)}`
+    const command = `chmod ${isShared ? 'g+w,o-w' : 'go-w'} ${quoteForShell(directory) ?? 'DIRECTORY'}`
     const alternative = isOpenToAll ? '' : '. To share it with its group, add ?shared to the URL'
     throw new BackendError(
       'INVALID_CONFIG',
