@@ -5,7 +5,7 @@
 import type { CaseCounter } from '../harness/history/exemptions.ts'
 import type { History, Hold, Violation } from '../harness/history/history.ts'
 import { evidence, groupBy, requestKey } from '../harness/history/history.ts'
-import type { DocumentWrite } from './server.ts'
+import type { Competitor } from './server.ts'
 
 /** A request on the server, or a call in progress, which may be writing to the server. */
 interface Claim {
@@ -21,7 +21,7 @@ const getCallId = (id: string): string => id.split('.').slice(0, 2).join('.')
 
 export function checkBusyEvidence(
   history: History,
-  writes: readonly DocumentWrite[],
+  competitors: readonly Competitor[],
   cases: CaseCounter,
 ): Violation[] {
   const timeouts = [...history.holds.values()].filter(
@@ -42,11 +42,9 @@ export function checkBusyEvidence(
       hold === id || (!isLabeled && !hold && from >= invoked!.at)
     // One of the requests may be the caller's own. A second one blocks it, even if that is its own too.
     if (queued.length > 1 || !queued.every(mayBeOwn)) return true
-    // Another client's write may also be the late cancellation of a call that has failed.
-    const isRival = (write: DocumentWrite): boolean =>
-      write.name === invoked!.name && write.process !== process
-    if (writes.some((write) => isRival(write) && write.at >= invoked!.at && write.at <= failed!.at))
-      return true
+    const overlaps = ({ name, from, until }: Competitor): boolean =>
+      name === invoked!.name && from <= failed!.at && until >= invoked!.at
+    if (competitors.some((each) => each.process !== process && overlaps(each))) return true
     // On a compare-and-swap store, the writes of another client conflict before any is queued. The
     // conflict may be that of an earlier local call, behind which this one has waited.
     const others = calls.get(invoked!.name)!
