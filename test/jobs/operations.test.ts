@@ -74,15 +74,16 @@ describe('a pause', () => {
 
   test('is not caught up by a replica that was cut off throughout', async () => {
     const { deploy, until, starts, warnings, locks, server } = await createCluster()
-    await locks.job('report', { cron: '30 2 * * *' }, () => {}).run()
+    const cron = '30 * * * *'
+    await locks.job('report', { cron }, () => {}).run()
     server.isDown = true
-    deploy()
+    deploy({ cron })
     await locks.admin.pauseJob('report')
-    await until(3, '02:40')
+    await until(1, '16:40')
     await locks.admin.resumeJob('report')
     server.isDown = false
-    await until(4, '03:00')
-    expect([starts, findMisses(warnings)]).toEqual([['04 02:30'], []])
+    await until(1, '18:00')
+    expect([starts, findMisses(warnings)]).toEqual([['01 17:30'], []])
   })
 
   test.for([

@@ -18,6 +18,7 @@ import {
 import { closeAfterTest } from '../../harness/helpers/cleanup.ts'
 import { startOrSkipFile } from '../../harness/helpers/installed-server.ts'
 import { bindCommands } from '../../harness/helpers/commands.ts'
+import { IS_QUICK } from '../../harness/helpers/settings.ts'
 
 const server = await startOrSkipFile('PostgreSQL', () => DatabaseServer.start(POSTGRES))
 let admin: pg.Client
@@ -79,7 +80,7 @@ const examples: readonly Step[][] = [
 
 describe('postgres', () => {
   test('a batch has the same results as on the reference, and leaves the same queues', () =>
-    expectMatchesReference(openSubject, { runs: 150, examples }))
+    expectMatchesReference(openSubject, { runs: IS_QUICK ? 40 : 150, examples }))
 
   testClockSkew(openSubject)
 
@@ -163,7 +164,7 @@ describe('postgres', () => {
     return Number(rows[0]!.count)
   }
 
-  test('unused names are deleted as fast as new ones are created', async () => {
+  test.skipIf(IS_QUICK)('unused names are deleted as fast as new ones are created', async () => {
     const backend = closeAfterTest(createBackend())
     const { acquire, release } = bindCommands(backend)
     const useNamesOnDay = async (day: number): Promise<number> => {

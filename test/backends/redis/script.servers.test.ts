@@ -20,6 +20,7 @@ import { closeAfterFile, closeAfterTest } from '../../harness/helpers/cleanup.ts
 import { RedisServer } from '../../harness/servers/redis.ts'
 import { startOrSkipFile } from '../../harness/helpers/installed-server.ts'
 import { bindCommands } from '../../harness/helpers/commands.ts'
+import { IS_QUICK } from '../../harness/helpers/settings.ts'
 import { setClock, INSTRUMENTED_SCRIPTS, INSTRUMENTED_SOURCE } from './instrumented-script.ts'
 
 const server = await startOrSkipFile('Redis', () => RedisServer.start())
@@ -113,7 +114,7 @@ const examples: readonly Step[][] = [
 ]
 
 test('a batch has the same results, events and queues as on the reference', () =>
-  expectMatchesReference(openSubject, { runs: 600, examples }))
+  expectMatchesReference(openSubject, { runs: IS_QUICK ? 250 : 600, examples }))
 
 test('the fast path, and the expansion of its head, match the reference for every pair of steps', () => {
   const [stranger, holder, next] = [0, 1, 2]
@@ -226,7 +227,7 @@ test('the fast path of a handover matches the reference, and stores what the gen
   )
   expect(generalPathOnly).not.toEqual(INSTRUMENTED_SCRIPTS)
   const sequences = fc.array(handoverStep, { minLength: 40, maxLength: 40 })
-  const examples = fc.sample(sequences, 100)
+  const examples = fc.sample(sequences, IS_QUICK ? 15 : 100)
   const states: string[][] = []
   for (const scripts of [INSTRUMENTED_SCRIPTS, generalPathOnly]) {
     const dumps: string[] = []

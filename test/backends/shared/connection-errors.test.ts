@@ -30,23 +30,28 @@ test.each([
 const dropConnection = (socket: Socket): unknown => socket.once('data', () => socket.end())
 const staySilent = (socket: Socket): unknown => socket.resume()
 
-test.each([
+// Each case lasts until its `wait` ends.
+test.concurrent.for([
   ['a port that drops connections', 'redis://HOST', dropConnection, 1],
   ['a sentinel that drops connections', 'redis+sentinel://HOST/main', dropConnection, 1],
   ['a dead sentinel before that one', 'redis+sentinel://127.0.0.1:1,HOST/main', dropConnection, 1],
   ['a silent sentinel', 'redis+sentinel://HOST/main', staySilent, 0],
   ['a failed lookup', 'redis://disconnected.invalid', staySilent, 0],
-])('the error for %s neither guesses nor repeats itself', async (_, url, serve, adviceCount) => {
-  const server = createServer((socket) => serve(socket.on('error', () => {})))
-  onTestFinished(() => void server.close())
-  await once(server.listen(0, '127.0.0.1'), 'listening')
-  const address = url.replace('HOST', `127.0.0.1:${(server.address() as AddressInfo).port}`)
-  const acquiring = closeAfterTest(connect(address)).acquire('a', { wait: '4s' })
-  const message = await acquiring.then(String, String)
-  expect(message).toMatch(/has been unavailable|; the last error was: /)
-  expect(message.match(/check the port/g) ?? []).toHaveLength(adviceCount)
-  expect(message).not.toMatch(/quorum|closed; the connection was lost/)
-})
+] as const)(
+  'the error for %s neither guesses nor repeats itself',
+  async ([, url, serve, adviceCount], context) => {
+    const server = createServer((socket) => serve(socket.on('error', () => {})))
+    context.onTestFinished(() => void server.close())
+    await once(server.listen(0, '127.0.0.1'), 'listening')
+    const address = url.replace('HOST', `127.0.0.1:${(server.address() as AddressInfo).port}`)
+    const locks = connect(address)
+    context.onTestFinished(() => locks.close())
+    const message = await locks.acquire('a', { wait: '4s' }).then(String, String)
+    expect(message).toMatch(/has been unavailable|; the last error was: /)
+    expect(message.match(/check the port/g) ?? []).toHaveLength(adviceCount)
+    expect(message).not.toMatch(/quorum|closed; the connection was lost/)
+  },
+)
 
 test('the error for an etcd port that drops connections names the scheme for TLS', async () => {
   const server = createServer((socket) => dropConnection(socket.on('error', () => {})))

@@ -4,6 +4,7 @@ import { beforeEach } from 'vitest'
 import { findServer, hasProgram, versionOf } from '../../../tools/servers.mjs'
 import { killChildren } from '../processes/kill-on-exit.ts'
 import { closeAfterFile } from './cleanup.ts'
+import { IS_QUICK } from './settings.ts'
 
 const SERVERS = {
   Redis: { variable: 'REDIS_SERVER', oldestVersion: '6.2' },
@@ -11,8 +12,6 @@ const SERVERS = {
   PostgreSQL: { variable: 'POSTGRES', oldestVersion: '12' },
 } as const
 
-/** Only `npm test` sets it. In any other run, a server that is installed but unusable is a failure. */
-const IS_OPTIONAL = process.env['HOLDFAST_OPTIONAL_SERVERS'] === '1'
 const START_TIMEOUT_MS = 30_000
 
 /**
@@ -39,11 +38,11 @@ export async function startOrSkipFile<T extends { end(): unknown }>(
   try {
     const version = versionOf(program)
     if (version === undefined) throw new Error(`\`${program} --version\` prints no version`)
-    if (IS_OPTIONAL && version.localeCompare(oldestVersion, 'en', { numeric: true }) < 0)
+    if (IS_QUICK && version.localeCompare(oldestVersion, 'en', { numeric: true }) < 0)
       return skipFile(`version ${version} is too old. The tests need ${oldestVersion} or later`)
-    return closeAfterFile(await (IS_OPTIONAL ? Promise.race([start(), timeOut(program)]) : start()))
+    return closeAfterFile(await (IS_QUICK ? Promise.race([start(), timeOut(program)]) : start()))
   } catch (error) {
-    if (!IS_OPTIONAL) throw error
+    if (!IS_QUICK) throw error
     killChildren()
     return skipFile(`it cannot start: ${(error as Error).message.trim().replaceAll('\n', ' ')}`)
   }

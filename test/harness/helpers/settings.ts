@@ -3,6 +3,12 @@
 /** Whether to test every client, topology and fault. `npm run test:matrix` sets it. */
 export const IS_MATRIX = process.env['HOLDFAST_MATRIX'] === '1'
 
+/**
+ * Whether this is `npm test`. It skips the servers that are missing, and shortens the slowest tests
+ * on the others, which `npm run test:all` runs in full.
+ */
+export const IS_QUICK = process.env['HOLDFAST_OPTIONAL_SERVERS'] === '1'
+
 /** Whether to run randomized tests for longer, and to include tests that take minutes. */
 export const IS_LONG = process.env['HOLDFAST_LONG'] === '1'
 
