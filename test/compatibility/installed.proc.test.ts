@@ -15,6 +15,7 @@ import type { BackendServer } from '../harness/helpers/backend-servers.ts'
 import { RECIPE_SERVER, readCodeBlocks } from '../../tools/docs/pages.ts'
 import { connect } from '../../src/index.ts'
 import { closeAfterTest } from '../harness/helpers/cleanup.ts'
+import { expectOnlyOwnPath, readMounts } from '../harness/helpers/dashboard-mount.ts'
 import { IS_MATRIX } from '../harness/helpers/settings.ts'
 import { freePort } from '../harness/servers/free-port.ts'
 import { ClusterGroup, sendCommand } from '../harness/servers/redis-groups.ts'
@@ -150,10 +151,21 @@ test.each([
   },
 )
 
+/** Returns the file that mounts the dashboard as docs/dashboard.md says, below `directory`. */
+function createDashboardRoute(framework: string, directory = '.'): Record<string, string> {
+  const { code, file } = readMounts()[framework]!
+  return {
+    [`${directory}/${file}`]: `import { connect } from 'holdfast'
+      import { ui } from 'holdfast/ui'
+      const dashboard = ui(connect('memory:'), { allowRelease: true })
+      ${code}`,
+  }
+}
+
 // Each test installs hundreds of packages.
 describe.runIf(IS_MATRIX)('each in a project of its own:', { timeout: 900_000 }, () => {
   test.each(['--turbopack', '--webpack'])(
-    'next build %s, with the route and the job of docs/frameworks.md',
+    'next build %s, with the dashboard, and the route and the job of docs/frameworks.md',
     async (bundler) => {
       const route = readCodeBlocks('docs/frameworks.md').find(({ code }) =>
         code.includes('export async function POST'),
@@ -177,6 +189,7 @@ describe.runIf(IS_MATRIX)('each in a project of its own:', { timeout: 900_000 },
           ),
           'app/orders/[id]/pay/route.ts': route.code.replace(RECIPE_SERVER, getServerUrl('redis')),
           'app/orders/[id]/pay/pay.js': `export const pay = (_id, _lease) => 'paid'`,
+          ...createDashboardRoute('Next.js'),
         },
       )
       await command(`next build ${bundler}`)
@@ -200,8 +213,33 @@ describe.runIf(IS_MATRIX)('each in a project of its own:', { timeout: 900_000 },
       const response = await fetch(`http://127.0.0.1:${port}/orders/7/pay`, { method: 'POST' })
       expect(await response.text()).toBe('"paid"')
       await expect.poll(() => admin.inspectJob('sync')).toBeDefined()
+      await expectOnlyOwnPath(port)
     },
   )
+
+  test('SvelteKit, with the dashboard', async () => {
+    const { directory, command } = await createProject(
+      '@sveltejs/kit@3 @sveltejs/adapter-node@6 @sveltejs/vite-plugin-svelte@7 svelte@5 vite@8',
+      {
+        'package.json': '{ "private": true, "type": "module" }',
+        'vite.config.js': `import adapter from '@sveltejs/adapter-node'
+          import { sveltekit } from '@sveltejs/kit/vite'
+          export default { plugins: [sveltekit({ adapter: adapter() })] }`,
+        'src/app.html': '%sveltekit.head%<div>%sveltekit.body%</div>',
+        ...createDashboardRoute('SvelteKit', 'src'),
+      },
+    )
+    await command('vite build')
+    const port = await freePort()
+    const server = spawn(process.execPath, ['build'], {
+      cwd: directory,
+      env: { HOST: '127.0.0.1', PORT: String(port) },
+      stdio: ['ignore', 'pipe', 'inherit'],
+    })
+    onTestFinished(() => void server.kill())
+    await once(server.stdout, 'data')
+    await expectOnlyOwnPath(port)
+  })
 
   test.each([
     ['11', 'typescript@5'],

@@ -3,12 +3,19 @@ import { once } from 'node:events'
 import { createServer, request } from 'node:http'
 import http2 from 'node:http2'
 import type { AddressInfo, Server } from 'node:net'
+import { compileFunction } from 'node:vm'
+import { createAdaptorServer } from '@hono/node-server'
+import { Module } from '@nestjs/common'
+import { NestFactory } from '@nestjs/core'
 import express from 'express'
 import Fastify from 'fastify'
+import { Hono } from 'hono'
 import { expect, onTestFinished, test } from 'vitest'
 import { connect } from '../../src/index.ts'
 import type { Dashboard } from '../../src/ui/index.ts'
 import { ui } from '../../src/ui/index.ts'
+import { closeAfterTest } from '../harness/helpers/cleanup.ts'
+import { expectOnlyOwnPath, readMounts } from '../harness/helpers/dashboard-mount.ts'
 
 interface HttpResponse {
   readonly status: number
@@ -52,16 +59,40 @@ async function requestHttp2(server: Server, method: string, path: string): Promi
   return { status: headers[':status'], text }
 }
 
+/** Runs the line of docs/dashboard.md for a framework. */
+function mount<App>(framework: string, app: App, dashboard: Dashboard): App {
+  compileFunction(readMounts()[framework]!.code, ['app', 'dashboard'])(app, dashboard)
+  return app
+}
+
+function serveWithExpress(dashboard: Dashboard): Server {
+  return createServer(mount('Express', express().use(express.json()), dashboard))
+}
+
+async function serveWithNest(dashboard: Dashboard): Promise<Server> {
+  // oxlint-disable-next-line typescript/no-extraneous-class -- a NestJS module has only metadata
+  class AppModule {}
+  Module({})(AppModule)
+  const app = await NestFactory.create(AppModule, { logger: false })
+  await mount('NestJS', app, dashboard).init()
+  return app.getHttpServer()
+}
+
+function serveWithHono(dashboard: Dashboard): Server {
+  const { fetch } = mount('Hono', new Hono(), dashboard)
+  return createAdaptorServer({ fetch, overrideGlobalObjects: false })
+}
+
 async function serveWithFastify(dashboard: Dashboard): Promise<Server> {
   const app = Fastify()
-  app.all(`${PATH}*`, ({ raw }, reply) => dashboard(raw, reply.raw))
+  mount('Fastify', app, dashboard)
   await app.ready()
   return app.server
 }
 
 async function serveWithFastifyHttp2(dashboard: Dashboard): Promise<Server> {
   const app = Fastify({ http2: true })
-  app.all(`${PATH}*`, ({ raw }, reply) => dashboard(raw, reply.raw))
+  mount('Fastify', app, dashboard)
   await app.ready()
   return app.server
 }
@@ -73,11 +104,9 @@ test.each<[string, typeof requestHttp1, (dashboard: Dashboard) => Server | Promi
     requestHttp2,
     (dashboard) => http2.createServer((...args) => void dashboard(...args)),
   ],
-  [
-    'Express behind a parser',
-    requestHttp1,
-    (dashboard) => createServer(express().use(express.json()).use(PATH, dashboard)),
-  ],
+  ['Express behind a parser', requestHttp1, serveWithExpress],
+  ['NestJS', requestHttp1, serveWithNest],
+  ['Hono', requestHttp1, serveWithHono],
   ['Fastify', requestHttp1, serveWithFastify],
   ['Fastify over HTTP/2', requestHttp2, serveWithFastifyHttp2],
 ])('%s', async (_, send, serve) => {
@@ -105,20 +134,53 @@ test.each<[string, typeof requestHttp1, (dashboard: Dashboard) => Server | Promi
   await locks.close()
 })
 
+const SERVERS = {
+  Express: serveWithExpress,
+  NestJS: serveWithNest,
+  Fastify: serveWithFastify,
+  Hono: serveWithHono,
+}
+
+test.each(Object.entries(SERVERS))('in %s, it answers only at its own path', async (_, serve) => {
+  const dashboard = ui(closeAfterTest(connect('memory:')), { allowRelease: true })
+  await expectOnlyOwnPath(await listen(await serve(dashboard)))
+})
+
+test('each documented mount has a test', () => {
+  // These two need a build, so test/compatibility/installed.proc.test.ts has their tests.
+  const tested = [...Object.keys(SERVERS), 'Next.js', 'SvelteKit']
+  expect(Object.keys(readMounts()).sort()).toEqual(tested.sort())
+})
+
+test.each(['/my%20locks', '/%E9%94%81', '/a%40b.example/v1.2/~locks_-', '/.internal/a..b'])(
+  'it can be mounted at %s',
+  async (path) => {
+    const dashboard = ui(closeAfterTest(connect('memory:')))
+    const server = createServer((...args) => void dashboard(...args))
+    const { text } = await requestHttp1(server, 'GET', `${path}/data?text=..%2F%61`)
+    expect(JSON.parse(text)).toMatchObject({ allowsRelease: false })
+  },
+)
+
 test('no part of a request changes the page, or appears in an error', async () => {
   const dashboard = ui(connect('memory:'))
   const server = createServer((...args) => void dashboard(...args))
   const page = await requestHttp1(server, 'GET', '/')
   for (const path of [
     `${PATH}/..&sol;..&sol;uploads&sol;notes.txt&quest;`,
-    `${PATH}/..%2f..%2fuploads%2fnotes.txt%3f`,
     '/https:evil.example',
-    '//evil.example/',
     `${PATH}?asset=../notes.txt&text="><script>`,
   ])
     expect(await requestHttp1(server, 'GET', path)).toEqual(page)
   const malformed = { status: 400, text: 'The request is malformed.' }
-  expect(await requestHttp1(server, 'GET', '//call:us@evil.example/')).toEqual(malformed)
+  for (const path of [
+    `${PATH}/..%2f..%2fuploads%2fnotes.txt%3f`,
+    '//evil.example/',
+    '//call:us@evil.example/',
+    `http://evil.example${PATH}`,
+    `${PATH}#/data`,
+  ])
+    expect(await requestHttp1(server, 'GET', path)).toEqual(malformed)
   expect(await requestHttp1(server, 'TRACE', PATH)).toEqual(malformed)
 })
 

@@ -1,0 +1,83 @@
+/** Checks that a dashboard which is mounted as in docs/dashboard.md answers only at its own path. */
+import { once } from 'node:events'
+import { readFileSync } from 'node:fs'
+import { request } from 'node:http'
+import { expect } from 'vitest'
+
+interface Mount {
+  readonly code: string
+  /** The file that contains the code, if the framework routes by file name. */
+  readonly file: string | undefined
+}
+
+/** Returns the documented mounts, by the name of the framework. */
+export function readMounts(): Record<string, Mount> {
+  const lines = readFileSync('docs/dashboard.md', 'utf8').matchAll(
+    /^- \*\*(.+):\*\* `([^`]+)`(?: in `([^`]+)`)?/gm,
+  )
+  return Object.fromEntries(
+    [...lines].flatMap(([, names = '', code = '', file]) =>
+      names.split(', ').map((name) => [name, { code, file }]),
+    ),
+  )
+}
+
+const OWN_PATHS = ['/admin/locks', '/admin/locks/below']
+
+/** A login on `/admin/locks` and all paths below it may take each of these for another path. */
+const OTHER_PATHS = [
+  '/admin',
+  '/admin/locks-x',
+  '/admin/locksrelease',
+  '/admin/locks.json',
+  '/admin/locks;x',
+  '/admin/locks%20',
+  '/admin/locks%3f',
+  '/x/admin/locks',
+  '/ADMIN/locks',
+  '/admin/Locks',
+  '//admin/locks',
+  '/admin//locks',
+  // Some routers decode the path, and a login may not.
+  '/admin/%6cocks',
+  '/%61dmin/lock%73',
+  '/admin/%256cocks',
+  '/admin%2flocks',
+  '/admin/locks%2Fx',
+  '/admin/locks%5cx',
+  // nginx decodes a path and resolves its dot segments to select a rule, but forwards the original.
+  '/admin/locks/..',
+  '/admin/locks/../../public',
+  '/admin/locks/%2e%2E/public',
+  '/admin/locks/.%2e/public',
+  '/admin/locks/..%2f..%2fpublic',
+  '/admin/locks/x%2F..%2F..%2Fpublic',
+  '/admin/locks/..\\public',
+  '/admin/locks/..%5Cpublic',
+  '/admin/locks/%252e%252e/public',
+]
+
+/** Returns the requests at and below `path` that the dashboard serves. Unlike `fetch`, keeps `..`. */
+async function findServed(port: number, path: string): Promise<string[]> {
+  const served: string[] = []
+  for (const [method, rest, reply] of [
+    ['GET', '', '?asset=app.js'],
+    ['GET', '/data', '"allowsRelease"'],
+    ['POST', '/release?name=a&kind=lock&fencingToken=1&request=false', '"released"'],
+  ] as const) {
+    const headers = { 'x-holdfast': 'page' }
+    const options = { host: '127.0.0.1', port, method, path: path + rest, headers, agent: false }
+    const [response] = await once(request(options).end(), 'response')
+    const text = (await response.setEncoding('utf8').toArray()).join('')
+    if (text.includes(reply)) served.push(`${method} ${options.path}`)
+  }
+  return served
+}
+
+/** @param port - A server with a dashboard at `/admin/locks` that has `allowRelease`. */
+export async function expectOnlyOwnPath(port: number): Promise<void> {
+  for (const path of OWN_PATHS) expect(await findServed(port, path)).toHaveLength(3)
+  const served: string[] = []
+  for (const path of OTHER_PATHS) served.push(...(await findServed(port, path)))
+  expect(served).toEqual([])
+}
