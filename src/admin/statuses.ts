@@ -29,6 +29,9 @@ export type Status =
   | 'idle'
   | 'free'
 
+/** The outcome of removing a waiter, which may hold the lock by now, or have left the queue. */
+export type WaiterRemoval = 'removed' | 'holding' | 'missing'
+
 const LONG_WAIT =
   'A caller has waited for over half of its wait limit (or a minute, if it has none)'
 

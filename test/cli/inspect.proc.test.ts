@@ -132,6 +132,22 @@ test('show marks the one waiter in 100 that forms a deadlock, and its command en
   ])
 })
 
+test('release --if-waiting removes neither a holder nor anybody else', async () => {
+  const sandbox = new CliSandbox()
+  const locks = closeAfterTest(connect(sandbox.url, { ttl: '10m' }))
+  const { fencingToken } = await locks.acquire('a')
+  for (const [token, reason] of [
+    [fencingToken, 'that waiter holds the lock by now'],
+    [fencingToken + 1n, 'no holder or waiter has fencing token'],
+  ] as const) {
+    const flags = ['--force', '--fencing-token', String(token), '--if-waiting']
+    const { code, stderr } = await runCli(sandbox, 'release', 'a', ...flags)
+    expect({ code, stderr }).toEqual({ code: 75, stderr: expect.stringContaining(reason) })
+    expect(stderr).not.toContain('holdfast release')
+  }
+  expect((await locks.admin.inspect('a'))?.holders).toMatchObject([{ fencingToken }])
+})
+
 test.for([
   ['run', 'held'],
   ['run --max-hold 1h', 'held'],

@@ -214,6 +214,38 @@ const postWith = (headers: Record<string, string>) => ({
   ...POST,
   headers: { ...HEADERS, ...headers },
 })
+const FORGED = [
+  { headers: HEADERS },
+  { method: 'POST' },
+  postWith({ origin: 'http://evil.example' }),
+  postWith({ 'sec-fetch-site': 'cross-site' }),
+]
+
+test.for(['lock', 'semaphore'] as const)(
+  'removing a waiter of a %s needs the opt-in, and a POST from the page itself',
+  async (kind) => {
+    const locks = closeAfterTest(connect('memory:', { prefix: 'shop:' }))
+    const lock = kind === 'lock' ? locks.mutex('a b') : locks.semaphore('a b', 1)
+    const holder = await lock.acquire()
+    const outcome = lock.acquire().catch((error: unknown) => error)
+    const readWaiters = async () => (await locks.admin.inspect('a b', { kind }))!.waiters
+    await expect.poll(readWaiters).toHaveLength(1)
+    const endpoint = `http://host/remove-waiter?name=a+b&kind=${kind}&fencingToken=`
+    const url = endpoint + (await readWaiters())[0]!.fencingToken
+    expect((await ui(locks)(new Request(url, POST))).status).toBe(403)
+    const dashboard = ui(locks, { allowRelease: true })
+    for (const forged of FORGED)
+      expect((await dashboard(new Request(url, forged))).status).toBe(403)
+    expect(await readWaiters()).toHaveLength(1)
+
+    const remove = async (target: string) => (await dashboard(new Request(target, POST))).json()
+    expect(await remove(endpoint + holder.fencingToken)).toEqual({ outcome: 'holding' })
+    expect(await remove(url)).toEqual({ outcome: 'removed' })
+    expect(await remove(url)).toEqual({ outcome: 'missing' })
+    expect(await outcome).toMatchObject({ code: 'FORCE_RELEASED' })
+    expect((await locks.admin.inspect('a b', { kind }))?.holders).toHaveLength(1)
+  },
+)
 
 test.for(['pause', 'resume', 'trigger'])(
   'the job action %s needs the opt-in, and a POST from the page itself',
@@ -230,12 +262,7 @@ test.for(['pause', 'resume', 'trigger'])(
     const url = `http://host/job-action?name=a+b&action=${action}&reason=why`
     expect((await ui(locks)(new Request(url, POST))).status).toBe(403)
     const dashboard = ui(locks, { allowRelease: true })
-    for (const forged of [
-      { headers: HEADERS },
-      { method: 'POST' },
-      postWith({ origin: 'http://evil.example' }),
-      postWith({ 'sec-fetch-site': 'cross-site' }),
-    ])
+    for (const forged of FORGED)
       expect((await dashboard(new Request(url, forged))).status).toBe(403)
     expect(await readOperations()).toEqual(before)
 

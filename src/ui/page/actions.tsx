@@ -1,7 +1,14 @@
 /** The buttons that change a lock or a job, and the dialog that confirms them. */
 import type { JSX } from 'preact'
+import type { WaiterRemoval } from '../../admin/statuses.ts'
 import type { JobAction, JobRow, LockRow, PageParticipant } from '../api-types.ts'
 import { page, resolveUrl, showFeedback } from './state.ts'
+
+/** Each endpoint sets only its own field. */
+interface Reply {
+  readonly released: boolean
+  readonly outcome: WaiterRemoval
+}
 
 interface Action {
   readonly label: string
@@ -16,7 +23,7 @@ interface Action {
   }
   readonly sending: string
   readonly failed: string
-  readonly describeResult: (reply: { readonly released?: boolean }) => string
+  readonly describeResult: (reply: Reply) => string
 }
 
 const pathsInFlight = new Set<string>()
@@ -31,7 +38,7 @@ async function send({ path, failed, describeResult }: Action, reason: string): P
       headers: { 'x-holdfast': 'page' },
     })
     return response.ok
-      ? describeResult((await response.json()) as object)
+      ? describeResult((await response.json()) as Reply)
       : `${failed}: ${await response.text()}`
   } catch {
     return 'The dashboard is not responding, so the action may or may not have happened.'
@@ -157,6 +164,37 @@ export function ReleaseButtons({ lock, holder }: HolderProps): JSX.Element {
         describeResult={({ released }) =>
           released ? done : `That hold of ${name} had already ended.`
         }
+      />
+    </div>
+  )
+}
+
+export interface WaiterProps {
+  readonly lock: LockRow
+  readonly waiter: PageParticipant
+}
+
+export function RemoveWaiterButton({ lock, waiter }: WaiterProps): JSX.Element {
+  const { name, exactName, kind } = lock
+  const { displayName, fencingToken } = waiter
+  const results = {
+    removed: `Removed the waiter from ${name}. Check again before you remove another.`,
+    holding: `That waiter holds ${name} by now, so nothing was changed.`,
+    missing: `That waiter had already left the queue of ${name}.`,
+  }
+  return (
+    <div class="actions">
+      <ActionButton
+        label="Remove waiter…"
+        path={`remove-waiter?${new URLSearchParams({ name: exactName, kind, fencingToken })}`}
+        dialog={{
+          title: `Remove this waiter from ${name}?`,
+          text: `The waiting call of ${displayName} fails with FORCE_RELEASED, so that its code can release the locks that it holds. If it has acquired ${name} by now, nothing changes.`,
+          button: 'Remove the waiter',
+        }}
+        sending="Removing…"
+        failed={`Could not remove the waiter from ${name}`}
+        describeResult={({ outcome }) => results[outcome]}
       />
     </div>
   )

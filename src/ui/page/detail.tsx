@@ -2,9 +2,9 @@
 import type { JSX } from 'preact'
 import { STATUSES } from '../../admin/statuses.ts'
 import { formatElapsed } from '../../util/format.ts'
-import type { DashboardSnapshot, LockRow, PageParticipant } from '../api-types.ts'
-import type { HolderProps } from './actions.tsx'
-import { ReleaseButtons } from './actions.tsx'
+import type { DashboardSnapshot, LockRow } from '../api-types.ts'
+import type { HolderProps, WaiterProps } from './actions.tsx'
+import { ReleaseButtons, RemoveWaiterButton } from './actions.tsx'
 import { Badge, Command, Facts, Link, RowLink, formatWaiterCount } from './components.tsx'
 import { JobDetail } from './job-detail.tsx'
 import { closeDetailPanel } from './state.ts'
@@ -34,24 +34,27 @@ function Holder({ lock, holder, allowsRelease }: HolderProps & Permission): JSX.
     'Fencing token': fencingToken !== '0' && fencingToken,
     Client: isForeign && 'another library, which holdfast cannot release',
   }
+  const release =
+    allowsRelease && !isForeign ? (
+      <ReleaseButtons lock={lock} holder={holder} />
+    ) : (
+      <Command
+        help={holder.canRequestRelease ? REQUEST_HELP : FORCE_HELP}
+        text={holder.releaseCommand}
+      />
+    )
   return (
     <section>
       <h3>Holder {lock.holderCount > 1 && <Badge status={holder.status} />}</h3>
       <Facts facts={facts} />
       <Command help="Check whether the process is still running:" text={holder.livenessCommand} />
-      {allowsRelease && !isForeign ? (
-        <ReleaseButtons lock={lock} holder={holder} />
-      ) : (
-        <Command
-          help={holder.canRequestRelease ? REQUEST_HELP : FORCE_HELP}
-          text={holder.releaseCommand}
-        />
-      )}
+      {/* Removing a waiter ends a deadlock, and leaves no holder working without its lock. */}
+      {lock.status !== 'deadlock' && release}
     </section>
   )
 }
 
-function DeadlockedWaiter({ waiter }: { readonly waiter: PageParticipant }): JSX.Element {
+function DeadlockedWaiter({ lock, waiter, allowsRelease }: WaiterProps & Permission): JSX.Element {
   const facts = {
     Process: waiter.process,
     Label: waiter.label,
@@ -62,7 +65,11 @@ function DeadlockedWaiter({ waiter }: { readonly waiter: PageParticipant }): JSX
     <section>
       <h3>Waiter in the deadlock</h3>
       <Facts facts={facts} />
-      <Command help={REMOVE_HELP} text={waiter.releaseCommand} />
+      {allowsRelease ? (
+        <RemoveWaiterButton lock={lock} waiter={waiter} />
+      ) : (
+        <Command help={REMOVE_HELP} text={waiter.releaseCommand} />
+      )}
     </section>
   )
 }
@@ -79,7 +86,12 @@ function LockDetail({ lock, allowsRelease }: { readonly lock: LockRow } & Permis
       {lock.waiters
         .filter(({ isDeadlocked }) => isDeadlocked)
         .map((waiter) => (
-          <DeadlockedWaiter key={waiter.fencingToken} waiter={waiter} />
+          <DeadlockedWaiter
+            key={waiter.fencingToken}
+            lock={lock}
+            waiter={waiter}
+            allowsRelease={allowsRelease}
+          />
         ))}
       {lock.holders.map((holder) => (
         <Holder
