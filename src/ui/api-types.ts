@@ -5,6 +5,16 @@ export const POLL_INTERVAL_MS = 1000
 export const JOB_ACTIONS = ['pause', 'resume', 'trigger'] as const
 export type JobAction = (typeof JOB_ACTIONS)[number]
 
+/**
+ * How the page sends a change. `x-holdfast` shows that the request is not forged. SvelteKit takes a
+ * POST without a content type for a form, and Fastify refuses JSON without a body.
+ */
+export const CHANGE_REQUEST = {
+  method: 'POST',
+  headers: { 'x-holdfast': 'page', 'content-type': 'application/json' },
+  body: '{}',
+} as const
+
 export type TableName = 'locks' | 'jobs' | 'elections'
 export const DEFAULT_ORDER = '-status'
 

@@ -2,6 +2,7 @@
 import type { JSX } from 'preact'
 import type { WaiterRemoval } from '../../admin/statuses.ts'
 import type { JobAction, JobRow, LockRow, PageParticipant } from '../api-types.ts'
+import { CHANGE_REQUEST } from '../api-types.ts'
 import { page, resolveUrl, showFeedback } from './state.ts'
 
 /** Each endpoint sets only its own field. */
@@ -32,11 +33,10 @@ let unconfirmed: Action | undefined
 
 async function send({ path, failed, describeResult }: Action, reason: string): Promise<string> {
   try {
-    const response = await fetch(resolveUrl(`${path}&${new URLSearchParams({ reason })}`), {
-      method: 'POST',
-      // Shows that the request is not forged.
-      headers: { 'x-holdfast': 'page' },
-    })
+    const response = await fetch(
+      resolveUrl(`${path}&${new URLSearchParams({ reason })}`),
+      CHANGE_REQUEST,
+    )
     return response.ok
       ? describeResult((await response.json()) as Reply)
       : `${failed}: ${await response.text()}`

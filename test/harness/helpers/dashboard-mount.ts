@@ -3,6 +3,7 @@ import { once } from 'node:events'
 import { readFileSync } from 'node:fs'
 import { request } from 'node:http'
 import { expect } from 'vitest'
+import { CHANGE_REQUEST } from '../../../src/ui/api-types.ts'
 
 interface Mount {
   readonly code: string
@@ -22,6 +23,7 @@ export function readMounts(): Record<string, Mount> {
   )
 }
 
+const READ_REQUEST = { method: 'GET', headers: {}, body: undefined }
 const OWN_PATHS = ['/admin/locks', '/admin/locks/below']
 
 /** A login on `/admin/locks` and all paths below it may take each of these for another path. */
@@ -60,14 +62,13 @@ const OTHER_PATHS = [
 /** Returns the requests at and below `path` that the dashboard serves. Unlike `fetch`, keeps `..`. */
 async function findServed(port: number, path: string): Promise<string[]> {
   const served: string[] = []
-  for (const [method, rest, reply] of [
-    ['GET', '', '?asset=app.js'],
-    ['GET', '/data', '"allowsRelease"'],
-    ['POST', '/release?name=a&kind=lock&fencingToken=1&request=false', '"released"'],
+  for (const [{ method, headers, body }, rest, reply] of [
+    [READ_REQUEST, '', '?asset=app.js'],
+    [READ_REQUEST, '/data', '"allowsRelease"'],
+    [CHANGE_REQUEST, '/release?name=a&kind=lock&fencingToken=1&request=false', '"released"'],
   ] as const) {
-    const headers = { 'x-holdfast': 'page' }
     const options = { host: '127.0.0.1', port, method, path: path + rest, headers, agent: false }
-    const [response] = await once(request(options).end(), 'response')
+    const [response] = await once(request(options).end(body), 'response')
     const text = (await response.setEncoding('utf8').toArray()).join('')
     if (text.includes(reply)) served.push(`${method} ${options.path}`)
   }
