@@ -5,13 +5,12 @@
  * The first watcher creates the file. It carries no name, so an announcement wakes all watchers.
  */
 import type { FSWatcher } from 'node:fs'
-import { closeSync, constants, fchmodSync, openSync, watch, writeSync } from 'node:fs'
+import { closeSync, constants, watch, writeSync } from 'node:fs'
 import { join } from 'node:path'
 import { Watchers } from '../shared/watchers.ts'
+import { createFile, openFile } from './entries.ts'
 
 const FILE_NAME = 'announcements'
-/** In a shared directory, another user could replace the file by a symbolic link or a FIFO. */
-const WRITE_FLAGS = constants.O_WRONLY | constants.O_NOFOLLOW | constants.O_NONBLOCK
 
 export class Announcements {
   readonly #watchers = new Watchers()
@@ -30,7 +29,7 @@ export class Announcements {
     if (this.#fileWatcher || this.#watchers.isEmpty) return
     const path = join(directory, FILE_NAME)
     try {
-      createIfMissing(path, fileMode)
+      closeSync(createOrOpen(path, fileMode))
       this.#fileWatcher = watch(path, { persistent: false }, (event) => {
         // The file was removed. The next read creates and monitors a new one.
         if (event === 'rename') this.stopMonitoring()
@@ -41,13 +40,13 @@ export class Announcements {
     }
   }
 
-  announce(directory: string): void {
+  announce(directory: string, fileMode: number): void {
     try {
-      const descriptor = openSync(join(directory, FILE_NAME), WRITE_FLAGS)
+      const { fd } = openFile(join(directory, FILE_NAME), constants.O_WRONLY, fileMode)
       try {
-        writeSync(descriptor, '\n', 0)
+        writeSync(fd, '\n', 0)
       } finally {
-        closeSync(descriptor)
+        closeSync(fd)
       }
     } catch {
       // Usually the file is missing, because the store has never had a watcher. Watchers also poll.
@@ -60,18 +59,11 @@ export class Announcements {
   }
 }
 
-function createIfMissing(path: string, mode: number): void {
-  let descriptor: number
+function createOrOpen(path: string, mode: number): number {
   try {
-    descriptor = openSync(path, 'wx', mode)
+    return createFile(path, mode)
   } catch {
-    // The file exists already. If it does not, monitoring it fails next.
-    return
-  }
-  try {
-    // The umask may have removed the group's permissions.
-    fchmodSync(descriptor, mode)
-  } finally {
-    closeSync(descriptor)
+    // Usually the file exists already. Opening it rejects a link, which `watch` would follow.
+    return openFile(path, constants.O_RDONLY, mode).fd
   }
 }

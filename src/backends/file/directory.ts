@@ -18,8 +18,10 @@ import {
 import { homedir, userInfo } from 'node:os'
 import { dirname, isAbsolute, join, resolve } from 'node:path'
 import { BackendError } from '../../errors.ts'
+import { getErrorCode } from '../../util/error-info.ts'
 import { IS_LINUX, IS_WINDOWS } from '../shared/platform.ts'
 import { quoteForShell } from '../../util/shell.ts'
+import { assertNoLink } from './entries.ts'
 import { UNUSABLE_DIRECTORY_ADVICE, toFileError } from './errors.ts'
 
 /** A write takes milliseconds, so a temporary file this old was left by a dead process. */
@@ -126,17 +128,30 @@ export function prepareDirectory(
     // A rejected attempt must not leave a subdirectory whose mode would fail the corrected one.
     assertSafePermissions(directory, isShared)
     assertNoLocalNetworkMismatch(directory, subdirectory)
-    ensureDirectory(join(directory, subdirectory), modes, isShared)
+    const subdirectoryPath = join(directory, subdirectory)
+    const stats = lstatSync(subdirectoryPath, { throwIfNoEntry: false })
+    assertNoLink(subdirectoryPath, stats)
+    if (!stats?.isDirectory()) createDirectory(subdirectoryPath, modes, isShared)
     // Check again: another process may have concurrently set up the directory as the other kind of
     // store (local or network).
     assertNoLocalNetworkMismatch(directory, subdirectory)
-    assertSafePermissions(join(directory, subdirectory), isShared)
-    const gitignorePath = join(directory, '.gitignore')
-    if (!existsSync(gitignorePath)) writeFileSync(gitignorePath, GITIGNORE, { mode: modes.file })
+    assertSafePermissions(subdirectoryPath, isShared)
+    createGitignore(join(directory, '.gitignore'), modes.file)
   } catch (error) {
     throw toFileError(directory, error)
   }
   return modes
+}
+
+/** Writes the store's `.gitignore`, unless that name is taken, even by a dangling link. */
+function createGitignore(path: string, mode: number): void {
+  if (lstatSync(path, { throwIfNoEntry: false })) return
+  try {
+    writeFileSync(path, GITIGNORE, { mode, flag: 'wx' })
+  } catch (error) {
+    // Another process may have created it concurrently.
+    if (getErrorCode(error) !== 'EEXIST') throw error
+  }
 }
 
 /**
@@ -175,6 +190,10 @@ export function isNetworkFs(directory: string): boolean {
 function ensureDirectory(directory: string, modes: FileModes, isShared: boolean): void {
   if (isDirectory(directory)) return
   if (dirname(directory) !== directory) ensureDirectory(dirname(directory), modes, isShared)
+  createDirectory(directory, modes, isShared)
+}
+
+function createDirectory(directory: string, modes: FileModes, isShared: boolean): void {
   try {
     mkdirSync(directory, modes.directory)
   } catch (error) {
@@ -217,12 +236,10 @@ function assertSafePermissions(directory: string, isShared: boolean): void {
       `the lock store ${directory} belongs to another user (uid ${stat.uid}); run this as that user. Or, ${UNUSABLE_DIRECTORY_ADVICE}`,
     )
   }
-  if (
-    !lstatSync(directory).isDirectory() &&
-    !isShared &&
-    uid !== undefined &&
-    lstatSync(directory).uid !== uid
-  ) {
+  // The path itself may be a link. For a shared store, an administrator may have created it.
+  const entry = lstatSync(directory)
+  const trustedUids = [uid ?? entry.uid, isShared ? 0 : uid]
+  if (entry.isSymbolicLink() && !trustedUids.includes(entry.uid)) {
     throw new BackendError(
       'PERMISSION_DENIED',
       `the lock store ${directory} is a symbolic link that belongs to another user; use a directory of your own: file:/some/dir`,

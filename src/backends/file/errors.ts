@@ -11,6 +11,10 @@ import { getErrorCode } from '../../util/error-info.ts'
 export const UNUSABLE_DIRECTORY_ADVICE =
   'in a serverless function or a container, use a server, such as redis://host, because instances share no files, not even in /tmp. If all processes run on one machine, use an absolute path that they can write to: file:/some/dir'
 
+/** The advice for a link or a special file under one of the store's own names. */
+export const FOREIGN_ENTRY_ADVICE =
+  'this is a link or a special file, which holdfast neither creates nor follows. Find out who put it there, and remove it'
+
 const ERROR_RULES: readonly ErrorRule[] = [
   [
     /^ENOSPC/,
@@ -36,6 +40,7 @@ const ERROR_RULES: readonly ErrorRule[] = [
     'a component of the path is not a directory; use another path',
   ],
   [/^ENAMETOOLONG/, 'INVALID_CONFIG', 'use a shorter path'],
+  [/^(?:ELOOP|ENXIO).*, open '/, 'STORE_CORRUPT', FOREIGN_ENTRY_ADVICE],
   [/^ELOOP/, 'INVALID_CONFIG', 'the path contains a symbolic link loop; use another directory'],
   [/^ENOENT.*boot_id/, 'INVALID_CONFIG', 'mount /proc in this sandbox'],
   // rclone reports missing hard links as EIO, which is indistinguishable from a transient error.

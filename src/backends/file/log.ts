@@ -26,15 +26,13 @@
 import {
   closeSync,
   constants,
-  fchmodSync,
   fdatasyncSync,
   fstatSync,
   linkSync,
-  openSync,
+  lstatSync,
   readdirSync,
   readSync,
   statSync,
-  unlinkSync,
   writeSync,
 } from 'node:fs'
 import { join } from 'node:path'
@@ -48,6 +46,7 @@ import { getErrorCode } from '../../util/error-info.ts'
 import type { ClockIdentity, FileClock } from './clock.ts'
 import type { FileModes } from './directory.ts'
 import { STALE_TEMP_FILE_AGE_MS } from './directory.ts'
+import { createFile, openFile, tryUnlink } from './entries.ts'
 import type { LogLine, LogOp } from './log-line.ts'
 import {
   decodeLine,
@@ -212,9 +211,9 @@ export class Log {
   reserveTokens(fencingToken: number): void {
     if (fencingToken <= this.#replica.reservedToken) return
     const upTo = fencingToken + TOKEN_RESERVATION_WINDOW_MICROS
-    const fd = openSync(
+    const { fd } = openFile(
       join(this.#directory, `${RESERVATION_PREFIX}${upTo}`),
-      'a',
+      constants.O_WRONLY | constants.O_CREAT,
       this.#fileModes.file,
     )
     try {
@@ -372,12 +371,16 @@ export class Log {
   #openSegment(number: number): Segment | undefined {
     const path = this.#getSegmentPath(number)
     try {
-      const fd = openSync(path, constants.O_RDWR | constants.O_APPEND)
+      const { fd, inode } = openFile(
+        path,
+        constants.O_RDWR | constants.O_APPEND,
+        this.#fileModes.file,
+      )
       return {
         number,
         fd,
         path,
-        inode: fstatSync(fd).ino,
+        inode,
         preambleLength: 0,
         offset: 0,
         lastReadBytes: Buffer.alloc(TAIL_BYTES),
@@ -535,7 +538,8 @@ export class Log {
     const temporary = join(this.#directory, `tmp.${this.#instanceId}.${number}`)
     const header: SegmentHeader = { format: LOG_FORMAT_VERSION, ...this.#clock.identity }
     const mustBeDurable = hasOwnerlessEntries(state)
-    const fd = this.#createFile(temporary)
+    tryUnlink(temporary)
+    const fd = createFile(temporary, this.#fileModes.file)
     try {
       for (const part of [header, state]) writeAll(fd, encodeChecksummed(JSON.stringify(part)))
       // Sync the contents before linking the file into place. If the directory entry reached the
@@ -574,22 +578,9 @@ export class Log {
       /^tmp\.[\w-]{22}\.\d+$/.test(each),
     )) {
       const path = join(this.#directory, name)
-      const modifiedAt = statSync(path, { throwIfNoEntry: false })?.mtimeMs ?? Infinity
+      const modifiedAt = lstatSync(path, { throwIfNoEntry: false })?.mtimeMs ?? Infinity
       if (this.#clock.now().wallMs - modifiedAt > STALE_TEMP_FILE_AGE_MS) tryUnlink(path)
     }
-  }
-
-  #createFile(path: string): number {
-    tryUnlink(path)
-    const fd = openSync(
-      path,
-      constants.O_RDWR | constants.O_CREAT | constants.O_EXCL,
-      this.#fileModes.file,
-    )
-    // The umask restricts the mode passed to open, but a group sharing the store needs write
-    // access.
-    fchmodSync(fd, this.#fileModes.file)
-    return fd
   }
 
   #findHighestSegmentNumber(): number {
@@ -642,9 +633,15 @@ export class Log {
  *
  * @returns The segment's number.
  */
-export function sealNewestSegment(directory: string, instance: string, wallMs: number): number {
+export function sealNewestSegment(
+  directory: string,
+  fileMode: number,
+  instance: string,
+  wallMs: number,
+): number {
   const number = Math.max(0, ...listFileNumbers(directory, 'log.'))
-  const fd = openSync(join(directory, `log.${number}`), constants.O_WRONLY | constants.O_APPEND)
+  const path = join(directory, `log.${number}`)
+  const { fd } = openFile(path, constants.O_WRONLY | constants.O_APPEND, fileMode)
   try {
     // Use time 0, because the segment may have been written under a different monotonic clock.
     writeAll(fd, encodeLine({ instance, now: { monotonicMs: 0, wallMs }, ops: [{ op: 'seal' }] }))
@@ -702,16 +699,4 @@ function readWholeFile(fd: number): Buffer {
 
 function writeAll(fd: number, bytes: Buffer): void {
   for (let written = 0; written < bytes.length;) written += writeSync(fd, bytes, written)
-}
-
-/**
- * Removes a file if possible. This can fail, for example while a Windows virus scanner has the file
- * open. The process that creates the next segment then tries again.
- */
-function tryUnlink(path: string): void {
-  try {
-    unlinkSync(path)
-  } catch {
-    // A leftover file is harmless, because it is never read.
-  }
 }

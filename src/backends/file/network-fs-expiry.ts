@@ -7,12 +7,13 @@
  *
  * The index is only a hint. Whether a folder is removed depends on its newest version alone.
  */
-import { chmod, mkdir, opendir, readdir, rm, rmdir, writeFile } from 'node:fs/promises'
-import { join } from 'node:path'
+import { chmod, mkdir, opendir, readdir, rmdir, writeFile } from 'node:fs/promises'
+import { dirname, join } from 'node:path'
 import { getErrorCode } from '../../util/error-info.ts'
 import { DAY_MS } from '../../util/time-units.ts'
 import { realRuntime } from '../../runtime/runtime.ts'
 import type { FileModes } from './directory.ts'
+import { checkDirectory, clearEntry, isLockNameHash } from './network-fs-entries.ts'
 
 /** How long a lock's folder is kept after the last holder or waiter in its queue has expired. */
 export const RETENTION_MS: number = 30 * DAY_MS
@@ -54,26 +55,23 @@ export class ExpiryIndex {
     const oldest = Math.min(...days)
     if ((oldest + 1) * DAY_MS + RETENTION_MS > now) return
     const bucket = join(this.#directory, String(oldest))
+    for (const path of [this.#directory, bucket]) await checkDirectory(path)
     const names = await listSweepBatch(bucket)
     for (const name of names) {
       // A folder that cannot be checked is postponed, so that it does not block the others.
       if (isLockNameHash(name) && !(await removeIfUnused(name).catch(() => false)))
         await this.add(name, now)
-      await rm(join(bucket, name), { recursive: true, force: true })
+      await clearEntry(join(bucket, name), dirname(this.#directory))
     }
     if (names.length < SWEEP_BATCH) await rmdir(bucket)
   }
 
   async #ensureDirectory(path: string): Promise<void> {
+    if (await checkDirectory(path)) return
     const { directory: mode } = this.#modes
     // The umask restricts the mode of mkdir, but a group that shares the store needs write access.
     await mkdir(path, mode).then(() => chmod(path, mode), ignoreExisting)
   }
-}
-
-/** Whether a file name is the hash of a lock name, and so names a lock's folder. */
-export function isLockNameHash(name: string): boolean {
-  return /^[\da-f]{64}$/.test(name)
 }
 
 async function listSweepBatch(directory: string): Promise<string[]> {

@@ -7,9 +7,11 @@
  *
  *   names/HASH/N            version N of one lock's queue; the highest version is current
  *   names/HASH/tmp.TIME.*   a version that is being written
+ *   names/stray.*           a foreign file that was in the way (`network-fs-entries.ts`)
  *   names/expiry/           the index for removing unused folders (`network-fs-expiry.ts`)
  */
 import { createHash } from 'node:crypto'
+import { constants } from 'node:fs'
 import {
   chmod,
   link,
@@ -24,7 +26,7 @@ import {
   unlink,
   writeFile,
 } from 'node:fs/promises'
-import { join } from 'node:path'
+import { dirname, join } from 'node:path'
 import type { Backend } from '../../contract.ts'
 import { DATA_LOSS_CHECK_INTERVAL_MS } from '../../contract.ts'
 import { BackendError } from '../../errors.ts'
@@ -36,8 +38,18 @@ import { MAX_CLOCK_SKEW_MS } from '../cas/store.ts'
 import { okDiagnostic } from '../shared/diagnostics.ts'
 import { IS_WINDOWS } from '../shared/platform.ts'
 import type { FileModes } from './directory.ts'
-import { STALE_TEMP_FILE_AGE_MS, prepareDirectory } from './directory.ts'
-import { ExpiryIndex, RETENTION_MS, isLockNameHash } from './network-fs-expiry.ts'
+import { prepareDirectory } from './directory.ts'
+import { NO_FOLLOW_FLAGS } from './entries.ts'
+import {
+  checkDirectory,
+  clearEntry,
+  createTemporaryName,
+  isLockNameHash,
+  isMissingFileError,
+  isStaleTempFile,
+  isVersionName,
+} from './network-fs-entries.ts'
+import { ExpiryIndex, RETENTION_MS } from './network-fs-expiry.ts'
 import type { QueueVersion, VersionFile } from './network-fs-version.ts'
 import { decodeVersionFile, encodeVersionFile } from './network-fs-version.ts'
 import { toFileError } from './errors.ts'
@@ -112,10 +124,11 @@ export class NetworkFsStore implements Store {
 
   read(name: string): Promise<ReadResult> {
     return this.#withErrorMapping(async () => {
-      let newest = await readNewestVersion(this.#getLockFolderPath(name))
+      const folder = await this.#checkFolder(hashName(name))
+      let newest = await readNewestVersion(folder)
       if (newest && newest.state !== 'intact') {
         await this.#repair(name, newest)
-        newest = await readNewestVersion(this.#getLockFolderPath(name))
+        newest = await readNewestVersion(folder)
         if (newest && newest.state !== 'intact')
           throw new Error(`the queue of '${name}' was corrupted again right after its repair`)
       }
@@ -131,8 +144,9 @@ export class NetworkFsStore implements Store {
   /** The lock's folder may be missing only in a cached listing, so its parent is refreshed first. */
   async readConsistent(name: string): Promise<ReadResult> {
     await this.#withErrorMapping(async () => {
+      const folder = await this.#checkFolder(hashName(name))
       await refreshListing(this.#namesDirectory)
-      await refreshListing(this.#getLockFolderPath(name))
+      await refreshListing(folder)
     })
     return this.read(name)
   }
@@ -146,7 +160,7 @@ export class NetworkFsStore implements Store {
     deadlineAt = Infinity,
   }: WriteRequest): Promise<boolean> {
     return this.#withErrorMapping(async () => {
-      const last = await readNewestVersion(this.#getLockFolderPath(name))
+      const last = await readNewestVersion(await this.#checkFolder(hashName(name)))
       // The newest version file is damaged. Report a write conflict, so that the caller reads
       // again: `read` repairs the damage or throws.
       if (last && last.state !== 'intact') return false
@@ -169,7 +183,7 @@ export class NetworkFsStore implements Store {
     yield this.#withErrorMapping(async () => {
       const hashes = (await listDirectory(this.#namesDirectory)).filter(isLockNameHash)
       const all = await Promise.all(
-        hashes.map((hash) => readNewestVersion(join(this.#namesDirectory, hash))),
+        hashes.map(async (hash) => readNewestVersion(await this.#checkFolder(hash))),
       )
       const names = all.flatMap((each) =>
         each?.state === 'intact' || each?.state === 'truncated' ? each.name : [],
@@ -210,7 +224,7 @@ export class NetworkFsStore implements Store {
   async #createFolderWithFirstVersion(number: number, first: QueueVersion): Promise<boolean> {
     const folder = this.#getLockFolderPath(first.name)
     await this.#expiryIndex
-      .sweep((hash) => removeIfUnused(join(this.#namesDirectory, hash)))
+      .sweep(async (hash) => removeIfUnused(await this.#checkFolder(hash)))
       .catch(() => {
         // Cleanup is best effort: the index may be missing, or another process may be sweeping it.
       })
@@ -224,7 +238,7 @@ export class NetworkFsStore implements Store {
       await this.#publishVersion(temporary, number, first)
       await rename(temporary, folder)
     } catch (error) {
-      await rm(temporary, { recursive: true, force: true })
+      await clearEntry(temporary, this.#namesDirectory)
       if (error instanceof BackendError) throw error
       if (parseVersionNumbers(await listDirectory(folder)).length > 0) return false
       // Windows never renames onto a directory, and has no distinct error for that.
@@ -295,7 +309,7 @@ export class NetworkFsStore implements Store {
   }
 
   async #writeFile(path: string, bytes: Buffer): Promise<void> {
-    await writeFile(path, bytes, { flush: true })
+    await writeFile(path, bytes, { flag: 'wx', flush: true })
     await chmod(path, this.#fileModes.file)
   }
 
@@ -320,6 +334,17 @@ export class NetworkFsStore implements Store {
     } finally {
       await tryUnlink(temporary)
     }
+  }
+
+  /**
+   * Returns the path of a lock's folder. If a group can write to the store, first checks that the
+   * path leads through no link. A private store saves those round trips.
+   */
+  async #checkFolder(hash: string): Promise<string> {
+    const folder = join(this.#namesDirectory, hash)
+    if (this.#fileModes.directory & constants.S_IWGRP)
+      await Promise.all([this.#namesDirectory, folder].map(checkDirectory))
+    return folder
   }
 
   #getLockFolderPath(name: string): string {
@@ -370,8 +395,8 @@ async function removeIfUnused(folder: string): Promise<boolean> {
 }
 
 /**
- * Removes the given versions, any stray files, and then the folder. A version that a concurrent
- * writer adds survives and makes `rmdir` fail. Removing the folder recursively would lose its lock.
+ * Removes the given versions, clears out stray files, and removes the folder. A version that a
+ * concurrent writer adds survives and makes `rmdir` fail. A recursive removal would lose its lock.
  *
  * @returns whether the folder is gone
  */
@@ -384,7 +409,7 @@ async function removeVersionsAndFolder(
   for (const number of numbers.toSorted((a, b) => a - b))
     await rm(join(folder, String(number)), { force: true })
   const strays = (await listDirectory(folder)).filter((name) => !isVersionName(name))
-  for (const name of strays) await rm(join(folder, name), { recursive: true, force: true })
+  for (const name of strays) await clearEntry(join(folder, name), dirname(folder))
   try {
     await rmdir(folder)
     return true
@@ -412,7 +437,8 @@ async function readNewestVersion(folder: string): Promise<VersionFile | undefine
 
 async function readVersion(folder: string, number: number): Promise<VersionFile | undefined> {
   try {
-    return decodeVersionFile(number, await readFile(join(folder, String(number))))
+    const flag = constants.O_RDONLY | NO_FOLLOW_FLAGS
+    return decodeVersionFile(number, await readFile(join(folder, String(number)), { flag }))
   } catch (error) {
     if (isMissingFileError(error)) return undefined
     throw error
@@ -440,7 +466,7 @@ async function syncDirectory(directory: string): Promise<void> {
 async function refreshListing(directory: string): Promise<void> {
   const temporary = join(directory, createTemporaryName())
   try {
-    await writeFile(temporary, '')
+    await writeFile(temporary, '', { flag: 'wx' })
   } catch (error) {
     if (isMissingFileError(error)) return
     throw error
@@ -458,10 +484,6 @@ async function listDirectory(directory: string): Promise<string[]> {
   }
 }
 
-function isMissingFileError(error: unknown): boolean {
-  return getErrorCode(error) === 'ENOENT' || getErrorCode(error) === 'ESTALE'
-}
-
 /** Whether an error means that a directory is not empty. POSIX allows `ENOTEMPTY` and `EEXIST`. */
 function isDirectoryNotEmptyError(error: unknown): boolean {
   return getErrorCode(error) === 'ENOTEMPTY' || getErrorCode(error) === 'EEXIST'
@@ -471,23 +493,8 @@ function hashName(name: string): string {
   return createHash('sha256').update(name).digest('hex')
 }
 
-function isVersionName(name: string): boolean {
-  return /^[1-9]\d{0,14}$/.test(name)
-}
-
 function parseVersionNumbers(names: readonly string[]): number[] {
   return names.filter(isVersionName).map(Number)
-}
-
-function createTemporaryName(): string {
-  return `tmp.${Math.floor(realRuntime.wallMs())}.${realRuntime.token()}`
-}
-
-function isStaleTempFile(name: string): boolean {
-  const createdAt = /^tmp\.(\d+)\./.exec(name)?.[1]
-  return (
-    createdAt !== undefined && realRuntime.wallMs() - Number(createdAt) > STALE_TEMP_FILE_AGE_MS
-  )
 }
 
 async function tryUnlink(path: string): Promise<void> {

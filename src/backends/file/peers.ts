@@ -15,17 +15,17 @@
  * the log and its peers' pipes several times a second. If a peer died before opening a pipe, its
  * pid is the only evidence (`processes.ts`).
  */
+import type { Stats } from 'node:fs'
 import {
   chmodSync,
   closeSync,
   constants,
   existsSync,
+  lstatSync,
+  lutimesSync,
   openSync,
   readdirSync,
   renameSync,
-  statSync,
-  unlinkSync,
-  utimesSync,
 } from 'node:fs'
 import type { Server, Socket } from 'node:net'
 import { connect, createServer } from 'node:net'
@@ -40,6 +40,7 @@ import {
 import { getErrorCode } from '../../util/error-info.ts'
 import type { Timer } from '../../runtime/runtime.ts'
 import { realRuntime } from '../../runtime/runtime.ts'
+import { assertNoLink, NO_FOLLOW_FLAGS, tryUnlink } from './entries.ts'
 import { hasPipeReader, openPipe } from './pipe.ts'
 
 /** If a store has more sockets than this, a process that opens it removes those of dead peers. */
@@ -55,6 +56,10 @@ const WAKEUP_READ_BUFFER = Buffer.alloc(64)
 
 /** The number of digits in the longest pid on any supported system. */
 const PID_DIGITS = 7
+/** The name of an instance's socket or pipe, or its temporary name. */
+const PEER_FILE_NAME = /^[\w-]{15}\d{7}(?:\.pipe)?~?$/
+/** A path on which every connection fails, without proving a death. */
+const UNREACHABLE_PATH = '/dev/null/unreachable'
 
 /** Creates a fixed-length ID for a backend instance: random characters followed by the pid. */
 export function createInstanceId(): string {
@@ -102,7 +107,7 @@ export class Peers {
   constructor(storeDirectory: string, instance: string, mode: number, events: PeerEvents) {
     this.#instanceId = instance
     this.#socketDirectory = join(storeDirectory, 's')
-    this.#socketDirectoryFd = openSync(this.#socketDirectory, constants.O_RDONLY)
+    this.#socketDirectoryFd = openSync(this.#socketDirectory, constants.O_RDONLY | NO_FOLLOW_FLAGS)
     this.#fileMode = mode
     this.#callbacks = events
   }
@@ -125,6 +130,7 @@ export class Peers {
   }
 
   #openSocket(): void {
+    this.#assertDirectoryIsNoLink()
     this.#cleanUpDeadPeers()
     const server = createServer((socket) => this.#accept(socket))
     // A later socket error must not crash the process. Without wakeups, waiters still poll.
@@ -166,6 +172,7 @@ export class Peers {
   }
 
   #openPipe(): void {
+    this.#assertDirectoryIsNoLink()
     // Do not open a pipe if a child has already inherited the socket: the child would lack the
     // pipe, so this instance would look dead while the child still runs. Peers that cannot use
     // sockets then rely on the TTL.
@@ -235,7 +242,7 @@ export class Peers {
   /** @param name - The socket's name, if it is not the instance ID. */
   #probeSocket(instance: string, name: string = instance): Promise<Liveness> {
     return new Promise((resolve) => {
-      const socket = connect(this.#getSocketPath(name))
+      const socket = connect(this.#getPeerAddress(name))
       socket.once('connect', () => {
         socket.destroy()
         resolve('alive')
@@ -251,7 +258,9 @@ export class Peers {
     const [directory, prefix] = IS_WINDOWS
       ? [dirname(this.#getSocketPath('')), basename(this.#getSocketPath(''))]
       : [this.#socketDirectory, '']
-    const names = readdirSync(directory).filter((name) => name.startsWith(prefix))
+    const names = readdirSync(directory).filter((name) =>
+      IS_WINDOWS ? name.startsWith(prefix) : this.#statPeerFile(name),
+    )
     const instances = names.map((name) => parseInstanceId(name.slice(prefix.length)))
     const livenesses = await Promise.all(instances.map((instance) => this.probe(instance)))
     return [...new Set(instances.filter((_, index) => livenesses[index] !== 'dead').map(parsePid))]
@@ -263,7 +272,9 @@ export class Peers {
   removeDead(instance: string): void {
     const peer = this.#peers.get(instance)
     if (peer) this.#disconnect(instance, peer)
-    this.#removeFiles(instance)
+    for (const name of [instance, instance + PIPE_SUFFIX])
+      if (PEER_FILE_NAME.test(name) && this.#statPeerFile(name))
+        tryUnlink(join(this.#socketDirectory, name))
   }
 
   close(): void {
@@ -274,7 +285,8 @@ export class Peers {
     // Remove the socket and pipe files before closing them: peers would take a socket file that
     // refuses connections for a crash. Locks that are retained after release have no owning
     // instance, so closing does not affect them.
-    this.#removeFiles(this.#instanceId)
+    tryUnlink(join(this.#socketDirectory, this.#instanceId))
+    tryUnlink(this.#getPipePath(this.#instanceId))
     this.#server?.close()
     if (this.#pipeFd !== undefined && this.#pipeFd >= 0) closeSync(this.#pipeFd)
     closeSync(this.#socketDirectoryFd)
@@ -296,7 +308,7 @@ export class Peers {
       this.#getPipePath(this.#instanceId),
     ]) {
       try {
-        utimesSync(path, seconds, seconds)
+        lutimesSync(path, seconds, seconds)
       } catch {
         // The file was never created or has been removed. Peers then fall back to the TTL.
       }
@@ -343,7 +355,7 @@ export class Peers {
       buffer: WAKEUP_READ_BUFFER,
       callback: () => (this.#callbacks.onWakeup(), true),
     }
-    const socket = connect({ path: this.#getSocketPath(name), onread })
+    const socket = connect({ path: this.#getPeerAddress(name), onread })
     let isDead = false
     let connectedAt: number | undefined
     peer.socket = socket
@@ -399,12 +411,11 @@ export class Peers {
   }
 
   #cleanUpDeadPeers(): void {
-    const names = readdirSync(this.#socketDirectory)
+    const names = readdirSync(this.#socketDirectory).filter((name) => PEER_FILE_NAME.test(name))
     if (names.length <= CLEANUP_SOCKET_THRESHOLD) return
     for (const name of names) {
       // Skip new sockets: one that is bound but not yet listening would look dead.
-      const modifiedAt =
-        statSync(join(this.#socketDirectory, name), { throwIfNoEntry: false })?.mtimeMs ?? Infinity
+      const modifiedAt = this.#statPeerFile(name)?.mtimeMs ?? Infinity
       if (realRuntime.wallMs() - modifiedAt < CLEANUP_MIN_AGE_MS) continue
       const instance = parseInstanceId(name)
       void this.probe(instance).then((liveness) => {
@@ -418,7 +429,8 @@ export class Peers {
    * sandbox may have denied the connection.
    */
   #classifyConnectError(error: Error, instance: string): Liveness {
-    const isOpen = IS_WINDOWS ? undefined : hasPipeReader(this.#getPipePath(instance))
+    const hasPipe = this.#statPeerFile(instance + PIPE_SUFFIX) !== undefined
+    const isOpen = hasPipe ? hasPipeReader(this.#getPipePath(instance)) : undefined
     if (isOpen === true) return 'alive'
     return isOpen === false ||
       provesDeath(error, instance) ||
@@ -434,7 +446,33 @@ export class Peers {
    * checked last because the process may close and exit between the two checks.
    */
   #hasExitedWithoutClosing(instance: string): boolean {
-    return this.#callbacks.hasExited(instance) && existsSync(join(this.#socketDirectory, instance))
+    return this.#callbacks.hasExited(instance) && this.#statPeerFile(instance) !== undefined
+  }
+
+  /** The directory may have been replaced since the store was opened. */
+  #assertDirectoryIsNoLink(): void {
+    assertNoLink(this.#socketDirectory, lstatSync(this.#socketDirectory, { throwIfNoEntry: false }))
+  }
+
+  /**
+   * Returns the status of a socket or pipe in the store, or `undefined` for anything else. Names
+   * come from the log, where any user of the store can forge them.
+   */
+  #statPeerFile(name: string): Stats | undefined {
+    try {
+      const stats = lstatSync(join(this.#socketDirectory, name), { throwIfNoEntry: false })
+      if (!stats?.isSocket() && !stats?.isFIFO()) return undefined
+      this.#assertDirectoryIsNoLink()
+      return stats
+    } catch {
+      // Like a missing file, this proves nothing about the peer, and the TTL applies.
+      return undefined
+    }
+  }
+
+  /** Returns the address to connect to. `connect` would follow a link to any service's socket. */
+  #getPeerAddress(name: string): string {
+    return IS_WINDOWS || this.#statPeerFile(name) ? this.#getSocketPath(name) : UNREACHABLE_PATH
   }
 
   #getSocketPath(instance: string): string {
@@ -443,11 +481,6 @@ export class Peers {
 
   #getPipePath(instance: string): string {
     return join(this.#socketDirectory, instance + PIPE_SUFFIX)
-  }
-
-  #removeFiles(instance: string): void {
-    for (const name of [instance, instance + PIPE_SUFFIX])
-      removeFile(join(this.#socketDirectory, name))
   }
 }
 
@@ -490,13 +523,5 @@ function isRunning(pid: number): boolean {
     return process.kill(pid, 0)
   } catch (error) {
     return getErrorCode(error) !== 'ESRCH'
-  }
-}
-
-function removeFile(path: string): void {
-  try {
-    unlinkSync(path)
-  } catch {
-    // The next process that opens the store may remove it.
   }
 }

@@ -7,8 +7,9 @@
  */
 import { closeSync, constants, openSync, renameSync } from 'node:fs'
 import { getErrorCode } from '../../util/error-info.ts'
+import { NO_FOLLOW_FLAGS } from './entries.ts'
 
-const { O_NONBLOCK, O_RDWR, O_WRONLY } = constants
+const { O_RDWR, O_WRONLY } = constants
 
 /** Creates and opens a named pipe. Returns its descriptor, or `undefined` if `mkfifo` fails. */
 export function openPipe(path: string, mode: number): number | undefined {
@@ -20,7 +21,7 @@ export function openPipe(path: string, mode: number): number | undefined {
     stdio: 'ignore',
   })
   if (status !== 0) return undefined
-  const fd = openSync(temporaryPath, O_RDWR | O_NONBLOCK)
+  const fd = openSync(temporaryPath, O_RDWR | NO_FOLLOW_FLAGS)
   renameSync(temporaryPath, path)
   return fd
 }
@@ -28,7 +29,7 @@ export function openPipe(path: string, mode: number): number | undefined {
 /** Whether any process has the pipe open. Returns `undefined` if the pipe does not exist. */
 export function hasPipeReader(path: string): boolean | undefined {
   try {
-    closeSync(openSync(path, O_WRONLY | O_NONBLOCK))
+    closeSync(openSync(path, O_WRONLY | NO_FOLLOW_FLAGS))
     return true
   } catch (error) {
     const code = getErrorCode(error)

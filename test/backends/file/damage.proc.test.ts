@@ -82,7 +82,7 @@ const MODES: Record<string, Mode> = {
       )
     },
     abandonTemporary(directory) {
-      const path = join(dirname(this.stateFile(directory)), 'tmp.1.x')
+      const path = join(dirname(this.stateFile(directory)), `tmp.1.${'x'.repeat(22)}`)
       writeFileSync(path, '')
       return path
     },

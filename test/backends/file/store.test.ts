@@ -214,6 +214,7 @@ describe('foreign or damaged content in a store', () => {
     async (format) => {
       const store = createTestStore()
       writeStoreInFormat(store, format)
+      writeFileSync(join(store.directory, 's', '.DS_Store'), '')
       const [firstBackend, secondBackend] = [store.open(), store.open()]
       expect(await connect(store.open()).admin.inspect('a')).toBeUndefined()
       const [first, second] = await Promise.all(
