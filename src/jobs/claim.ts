@@ -92,10 +92,14 @@ export class JobClaim {
    * Records the run as a success. After one TTL, it continues to try in the background: a success
    * stays true after its lease has ended, and a late record still prevents a retry.
    *
+   * @param onRetry - Called with the reason of each failed write that the caller waits out.
    * @returns A message for the operator if the server has not confirmed the record.
    * @throws `LeaseLostError` if the lease may have ended before `end`. Nothing is recorded then.
    */
-  async recordSuccess({ success, wasLost, confirmation }: RunEnd): Promise<string | undefined> {
+  async recordSuccess(
+    { success, wasLost, confirmation }: RunEnd,
+    onRetry?: (reason: string) => void,
+  ): Promise<string | undefined> {
     const { lease } = this
     const { clock } = this.#client.timing
     if (wasLost) throw lease.loss
@@ -105,7 +109,11 @@ export class JobClaim {
     this.#hasSucceeded = true
     // A full server refuses the record but renews the lease, so its end is not a sufficient limit.
     const giveUpAt = addMs(clock.now(), lease.remainingMs)
-    const problem = await this.#write(success, () => !!lease.loss || clock.now() >= giveUpAt)
+    const problem = await this.#write(
+      success,
+      () => !!lease.loss || clock.now() >= giveUpAt,
+      onRetry,
+    )
     if (problem === undefined) return undefined
     void this.#write(success, 'background')
     return `"${lease.name}" has succeeded, but the server has not confirmed its record (${problem}). It may run again for this occurrence.`
@@ -159,6 +167,7 @@ export class JobClaim {
   async #write(
     outcome: Outcome,
     limit: 'background' | (() => boolean),
+    onRetry?: (reason: string) => void,
   ): Promise<string | undefined> {
     const { dispatcher, log, shutdown, timing } = this.#client
     const { record } = outcome
@@ -178,6 +187,7 @@ export class JobClaim {
         if (isPermanentError(cause, true)) return reason
         if (isServerError(cause)) refusal = reason
         if (keepsAlive && limit()) return refusal ?? reason
+        onRetry?.(reason)
         const delayMs = withJitter(getBackoffMs(retryCount), timing.runtime.random())
         log.retry(`the outcome of job "${name}"`, delayMs)
         await dispatcher.recovery.sleep({ name: this.#log.queueName, cause, delayMs, keepsAlive })

@@ -37,6 +37,9 @@ const FAILURE_BY_EXIT_CODE: Partial<Record<number, string>> = {
   [EXIT_CODE.notFound]: 'NOT_FOUND',
 }
 
+/** How long the record of a run may fail without a message, which cron would mail. */
+const RECORD_NOTICE_DELAY_MS = 1000
+
 /** The lease under which a command runs. `claim` is set if the command is a job. */
 export interface Grant {
   readonly lease: Lease
@@ -262,7 +265,9 @@ async function superviseCommand(
     if (lease.loss && !(claim && lease.loss.reason === 'expired'))
       throw lostBeforeEndError(lockName)
     const event = { type: 'lock.released', ...eventFields, outcome }
-    const consequence = 'if the server stays unavailable, the lock is freed when its lease expires'
+    const consequence = task.backend.policy?.detectsProcessExit
+      ? 'the lock is freed when this process exits'
+      : 'if the server stays unavailable, the lock is freed when its lease expires'
     if (outcome && outcome !== 'released')
       logInfo(`"${stripControlChars(lockName)}" is not released yet; ${consequence}`, event)
     else if (outcome) logDebug(`released "${stripControlChars(lockName)}"`, event)
@@ -307,7 +312,14 @@ async function finishJob(
     await recordFailure(task, claim, code)
     return status
   }
-  const recording = claim.recordSuccess(end).then(
+  let noticeAt = readMachineClockMs() + RECORD_NOTICE_DELAY_MS
+  const reportWait = (reason: string): void => {
+    if (readMachineClockMs() < noticeAt) return
+    noticeAt = Infinity
+    const message = `"${lockName}" has succeeded; waiting to record the run, for up to ${formatElapsed(claim.lease.remainingMs)} (${reason})`
+    logInfo(stripControlChars(message))
+  }
+  const recording = claim.recordSuccess(end, reportWait).then(
     (problem) => ({ problem }),
     (error: unknown) => {
       throw getErrorCode(error) === 'LEASE_LOST' ? lostBeforeEndError(lockName) : error
