@@ -351,6 +351,10 @@ export class LockTable {
     return this.#queues.get(name)
   }
 
+  listEntries(): Readonly<QueueEntry>[] {
+    return [...this.#entriesByOwnerToken.values()]
+  }
+
   getEntry(ownerToken: string): Readonly<QueueEntry> | undefined {
     return this.#entriesByOwnerToken.get(ownerToken)
   }

@@ -21,7 +21,7 @@ import { BackendError } from '../../errors.ts'
 import { getErrorCode } from '../../util/error-info.ts'
 import { IS_LINUX, IS_WINDOWS } from '../shared/platform.ts'
 import { quoteForShell } from '../../util/shell.ts'
-import { assertNoLink } from './entries.ts'
+import { assertNoLink, tryUnlink } from './entries.ts'
 import { UNUSABLE_DIRECTORY_ADVICE, toFileError } from './errors.ts'
 
 /** A write takes milliseconds, so a temporary file this old was left by a dead process. */
@@ -150,7 +150,10 @@ function createGitignore(path: string, mode: number): void {
     writeFileSync(path, GITIGNORE, { mode, flag: 'wx' })
   } catch (error) {
     // Another process may have created it concurrently.
-    if (getErrorCode(error) !== 'EEXIST') throw error
+    if (getErrorCode(error) === 'EEXIST') return
+    // A full disk leaves an empty file, which would never be written again.
+    tryUnlink(path)
+    throw error
   }
 }
 

@@ -517,12 +517,11 @@ export class Log {
   #replaceSegment(segment: Segment, now: ClockReading, createState: () => ReplicaState): void {
     // If a process is unexpectedly still appending, the seal shows it that the segment has ended.
     const seal = encodeLine({ instance: this.#instanceId, now, ops: [{ op: 'seal' }] })
-    if (writeSync(segment.fd, seal) < seal.length) {
-      throw this.#closeSegmentWithError(
-        segment,
-        'STORE_FULL',
-        'cannot be written because the disk is full; free some space',
-      )
+    try {
+      writeLine(segment.fd, seal)
+    } catch (error) {
+      closeSync(segment.fd)
+      throw error
     }
     const state = createState()
     closeSync(segment.fd)
@@ -644,7 +643,7 @@ export function sealNewestSegment(
   const { fd } = openFile(path, constants.O_WRONLY | constants.O_APPEND, fileMode)
   try {
     // Use time 0, because the segment may have been written under a different monotonic clock.
-    writeAll(fd, encodeLine({ instance, now: { monotonicMs: 0, wallMs }, ops: [{ op: 'seal' }] }))
+    writeLine(fd, encodeLine({ instance, now: { monotonicMs: 0, wallMs }, ops: [{ op: 'seal' }] }))
   } finally {
     closeSync(fd)
   }
@@ -695,6 +694,14 @@ function readWholeFile(fd: number): Buffer {
     if (size <= bytes.length) return bytes.subarray(0, length)
     bytes = Buffer.alloc(2 * size)
   }
+}
+
+/**
+ * Appends a line that may safely appear twice. After a short write, the whole line is repeated,
+ * because another process may have appended in between. On a full disk, that repetition throws.
+ */
+function writeLine(fd: number, line: Buffer): void {
+  while (writeSync(fd, line) < line.length);
 }
 
 function writeAll(fd: number, bytes: Buffer): void {

@@ -40,7 +40,7 @@ import {
 import { getErrorCode } from '../../util/error-info.ts'
 import type { Timer } from '../../runtime/runtime.ts'
 import { realRuntime } from '../../runtime/runtime.ts'
-import { assertNoLink, NO_FOLLOW_FLAGS, tryUnlink } from './entries.ts'
+import { assertNoLink, createFile, NO_FOLLOW_FLAGS, tryUnlink } from './entries.ts'
 import { hasPipeReader, openPipe } from './pipe.ts'
 
 /** If a store has more sockets than this, a process that opens it removes those of dead peers. */
@@ -162,6 +162,7 @@ export class Peers {
         server.close()
         if (!existsSync(this.#socketDirectory))
           throw new StoreRemovedError(dirname(this.#socketDirectory), { cause: error })
+        this.#assertCanCreateFiles()
         this.#lacksSocket = true
         return
       }
@@ -181,6 +182,7 @@ export class Peers {
       : (openPipe(this.#getPipePath(this.#instanceId), this.#fileMode) ?? -1)
     if (this.#pipeFd >= 0 || !this.#lacksSocket) return
     this.#pipeFd = undefined
+    this.#assertCanCreateFiles()
     throw new BackendError(
       'PERMISSION_DENIED',
       `the lock store ${dirname(this.#socketDirectory)}: neither a Unix socket nor a named pipe can be created there; ` +
@@ -277,7 +279,8 @@ export class Peers {
         tryUnlink(join(this.#socketDirectory, name))
   }
 
-  close(): void {
+  /** @param asIfKilled - Leaves the socket and pipe files, by which peers then prove a death. */
+  close({ asIfKilled = false }: { readonly asIfKilled?: boolean } = {}): void {
     if (this.#isClosed) return
     this.#isClosed = true
     for (const [instance, peer] of this.#peers) this.#disconnect(instance, peer)
@@ -285,8 +288,10 @@ export class Peers {
     // Remove the socket and pipe files before closing them: peers would take a socket file that
     // refuses connections for a crash. Locks that are retained after release have no owning
     // instance, so closing does not affect them.
-    tryUnlink(join(this.#socketDirectory, this.#instanceId))
-    tryUnlink(this.#getPipePath(this.#instanceId))
+    if (!asIfKilled) {
+      tryUnlink(join(this.#socketDirectory, this.#instanceId))
+      tryUnlink(this.#getPipePath(this.#instanceId))
+    }
     this.#server?.close()
     if (this.#pipeFd !== undefined && this.#pipeFd >= 0) closeSync(this.#pipeFd)
     closeSync(this.#socketDirectoryFd)
@@ -442,11 +447,23 @@ export class Peers {
   /**
    * Whether an instance's process has exited without calling `close()`, judged by its pid and a
    * leftover socket file. A closed instance must not count: it stops recording its children in the
-   * log, so an unrecorded child may still be running. `close()` removes the socket file, which is
-   * checked last because the process may close and exit between the two checks.
+   * log, so an unrecorded child may still be running. `close()` removes the socket file, unless
+   * all its locks may be freed. The file is checked last because the process may close and exit
+   * between the two checks.
    */
   #hasExitedWithoutClosing(instance: string): boolean {
     return this.#callbacks.hasExited(instance) && this.#statPeerFile(instance) !== undefined
+  }
+
+  /**
+   * Throws the file system's error if no file can be created at all, as on a full disk. Neither
+   * `listen` nor `mkfifo` tells its caller why it has failed, so that would look like a sandbox.
+   */
+  #assertCanCreateFiles(): void {
+    const path = join(dirname(this.#socketDirectory), `tmp.${this.#instanceId}.0`)
+    tryUnlink(path)
+    closeSync(createFile(path, this.#fileMode))
+    tryUnlink(path)
   }
 
   /** The directory may have been replaced since the store was opened. */

@@ -7,7 +7,7 @@
  */
 import { closeSync, constants, openSync, renameSync } from 'node:fs'
 import { getErrorCode } from '../../util/error-info.ts'
-import { NO_FOLLOW_FLAGS } from './entries.ts'
+import { NO_FOLLOW_FLAGS, tryUnlink } from './entries.ts'
 
 const { O_RDWR, O_WRONLY } = constants
 
@@ -21,9 +21,17 @@ export function openPipe(path: string, mode: number): number | undefined {
     stdio: 'ignore',
   })
   if (status !== 0) return undefined
-  const fd = openSync(temporaryPath, O_RDWR | NO_FOLLOW_FLAGS)
-  renameSync(temporaryPath, path)
-  return fd
+  let fd: number | undefined
+  try {
+    fd = openSync(temporaryPath, O_RDWR | NO_FOLLOW_FLAGS)
+    renameSync(temporaryPath, path)
+    return fd
+  } catch (error) {
+    // A rename can fail on a full disk, and the leftover would make each later `mkfifo` fail.
+    if (fd !== undefined) closeSync(fd)
+    tryUnlink(temporaryPath)
+    throw error
+  }
 }
 
 /** Whether any process has the pipe open. Returns `undefined` if the pipe does not exist. */

@@ -21,11 +21,20 @@ export class SmallDisk {
    * Mounts a disk, or returns `undefined` if this process lacks the permission.
    *
    * @param size - A tmpfs size, such as `256k`.
+   * @param inodes - The maximum number of files, or 0 for no limit.
    */
-  static mount(size: string): SmallDisk | undefined {
+  static mount(size: string, inodes = 0): SmallDisk | undefined {
     const disk = new SmallDisk()
     try {
-      run('mount', '-t', 'tmpfs', '-o', `size=${size},mode=700`, 'tmpfs', disk.directory)
+      run(
+        'mount',
+        '-t',
+        'tmpfs',
+        '-o',
+        `size=${size},nr_inodes=${inodes},mode=700`,
+        'tmpfs',
+        disk.directory,
+      )
       return disk
     } catch {
       rmSync(disk.directory, { recursive: true })
