@@ -279,6 +279,12 @@ export class Peers {
         tryUnlink(join(this.#socketDirectory, name))
   }
 
+  /** Without its socket and pipe, this instance cannot be proven dead, so its TTLs apply. */
+  removeOwnFiles(): void {
+    tryUnlink(join(this.#socketDirectory, this.#instanceId))
+    tryUnlink(this.#getPipePath(this.#instanceId))
+  }
+
   /** @param asIfKilled - Leaves the socket and pipe files, by which peers then prove a death. */
   close({ asIfKilled = false }: { readonly asIfKilled?: boolean } = {}): void {
     if (this.#isClosed) return
@@ -288,10 +294,7 @@ export class Peers {
     // Remove the socket and pipe files before closing them: peers would take a socket file that
     // refuses connections for a crash. Locks that are retained after release have no owning
     // instance, so closing does not affect them.
-    if (!asIfKilled) {
-      tryUnlink(join(this.#socketDirectory, this.#instanceId))
-      tryUnlink(this.#getPipePath(this.#instanceId))
-    }
+    if (!asIfKilled) this.removeOwnFiles()
     this.#server?.close()
     if (this.#pipeFd !== undefined && this.#pipeFd >= 0) closeSync(this.#pipeFd)
     closeSync(this.#socketDirectoryFd)

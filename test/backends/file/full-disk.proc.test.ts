@@ -11,7 +11,7 @@ import {
 } from 'node:fs'
 import { join } from 'node:path'
 import type { TestContext } from 'vitest'
-import { expect, test } from 'vitest'
+import { expect, onTestFinished, test } from 'vitest'
 import { file } from '../../../src/backends/file/index.ts'
 import { encodeChecksummed } from '../../../src/backends/file/log-line.ts'
 import { LOG_FORMAT_VERSION } from '../../../src/backends/file/log.ts'
@@ -87,6 +87,21 @@ test.for([{}, { ttl: '1h' }] as const)(
     for (const name of ['a', 'b']) expect(await locks.tryAcquire(name)).toBeDefined()
   },
 )
+
+test('a child that could not be recorded keeps the lock of its killed parent', async ({ skip }) => {
+  const { disk, url, open, fill } = setUp(skip)
+  const worker = await startWorker(url, {})
+  await worker.evaluate((context) => context.acquire('a'))
+  fill()
+  const pid = await worker.evaluate(() => {
+    const { spawn } = process.getBuiltinModule('node:child_process')
+    return spawn('sleep', ['600'], { stdio: 'ignore' }).pid!
+  })
+  onTestFinished(() => void process.kill(pid))
+  await worker.kill()
+  disk.free()
+  expect(await closeAfterTest(connect(open())).tryAcquire('a')).toBeUndefined()
+})
 
 test('a failed request that lacks only its last byte leaves no lock behind', async ({ skip }) => {
   const { disk, store, fill } = setUp(skip)
