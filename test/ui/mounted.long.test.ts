@@ -84,7 +84,9 @@ function serveWithHono(dashboard: Dashboard): Server {
 }
 
 async function serveWithFastify(dashboard: Dashboard): Promise<Server> {
-  const app = Fastify()
+  // Fastify 4 has this setting by default.
+  const routerOptions = { caseSensitive: true, useSemicolonDelimiter: true }
+  const app = Fastify({ routerOptions })
   mount('Fastify', app, dashboard)
   await app.ready()
   return app.server
@@ -167,7 +169,7 @@ test('no part of a request changes the page, or appears in an error', async () =
   const server = createServer((...args) => void dashboard(...args))
   const page = await requestHttp1(server, 'GET', '/')
   for (const path of [
-    `${PATH}/..&sol;..&sol;uploads&sol;notes.txt&quest;`,
+    `${PATH}/..&sol..&soluploads&solnotes.txt&quest`,
     '/https:evil.example',
     `${PATH}?asset=../notes.txt&text="><script>`,
   ])
@@ -175,6 +177,7 @@ test('no part of a request changes the page, or appears in an error', async () =
   const malformed = { status: 400, text: 'The request is malformed.' }
   for (const path of [
     `${PATH}/..%2f..%2fuploads%2fnotes.txt%3f`,
+    `${PATH}/..&sol;..&sol;uploads&sol;notes.txt&quest;`,
     '//evil.example/',
     '//call:us@evil.example/',
     `http://evil.example${PATH}`,
