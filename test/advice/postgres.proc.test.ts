@@ -46,6 +46,17 @@ describe.skipIf(DatabaseServer.isMissing(POSTGRES))('postgres', () => {
     await expectLock(getUrl('postgres', 'app'))
   })
 
+  test.each([
+    ['holdfast', ''],
+    ['shop', '?lockSchema=shop'],
+  ])('the functions in %s were restored without their permissions', async (name, query) => {
+    await expectLock(serverUrl(query))
+    await admin.query(`GRANT EXECUTE ON ALL FUNCTIONS IN SCHEMA ${name} TO PUBLIC`)
+    const [revoke] = getCommands(await readFinding(serverUrl(query), 'may take and end locks'))
+    await admin.query(revoke!)
+    await expectFixed(serverUrl(query), 'may take and end locks')
+  })
+
   test('a role that may not connect gets no advice about schemas', async () => {
     await admin.query('CREATE ROLE outsider LOGIN')
     await admin.query('CREATE DATABASE private')

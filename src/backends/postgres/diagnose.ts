@@ -13,17 +13,23 @@ import { diagnoseWithTrialLock } from '../shared/trial-lock.ts'
 import { realRuntime } from '../../runtime/runtime.ts'
 import type { ResultRow } from './client.ts'
 import { UTF8_DATABASE_ADVICE } from './errors.ts'
+import { formatEntryFunctions } from './install.ts'
 import { ISOLATION_ADVICE } from './isolation.ts'
 import type { Notifications } from './notifications.ts'
 
-const SERVER_SETTINGS_SQL = `SELECT split_part(version(), ' on ', 1) AS version,
+const buildSettingsSql = (
+  schemaName: string,
+): string => `SELECT split_part(version(), ' on ', 1) AS version,
   current_database() AS database, current_setting('server_encoding') AS encoding,
   current_setting('fsync') AS fsync, current_setting('full_page_writes') AS pages,
   pg_is_in_recovery()::text AS standby,
   (SELECT coalesce(json_agg(application_name), '[]') FROM pg_stat_replication)::text AS standbys,
   current_setting('synchronous_standby_names') AS synchronous,
   current_setting('default_transaction_isolation') AS isolation,
-  current_setting('transaction_read_only') AS readonly`
+  current_setting('transaction_read_only') AS readonly,
+  (SELECT bool_or(has_function_privilege('public', pg_proc.oid, 'EXECUTE'))
+    FROM pg_proc JOIN pg_namespace ON pg_namespace.oid = pronamespace
+    WHERE nspname = '${schemaName}' AND proname ~ '^(holdfast_)?command_1$')::text AS is_public`
 
 const MISSING_STANDBY_MESSAGE =
   'too few synchronous standbys are connected, so no lock can be granted; start those that synchronous_standby_names lists'
@@ -36,7 +42,7 @@ export async function diagnose(
   lowerIsolationLevel: () => Promise<boolean>,
 ): Promise<readonly Diagnostic[]> {
   const startedAt = realRuntime.monotonicMs()
-  const [row = {}] = await query(SERVER_SETTINGS_SQL)
+  const [row = {}] = await query(buildSettingsSql(schemaName))
   const latencyMs = realRuntime.monotonicMs() - startedAt
   const { version, encoding, fsync, pages, standby, standbys, synchronous, isolation, readonly } =
     row as Readonly<Record<string, string>>
@@ -69,6 +75,14 @@ export async function diagnose(
       errorDiagnostic(
         'disk',
         'fsync or full_page_writes is off, so a lock can be granted twice after a crash; set both to on, and reload the configuration',
+      ),
+    )
+  if (row['is_public'] === 'true')
+    diagnostics.push(
+      warningDiagnostic(
+        'grants',
+        'every role that can see the schema may take and end locks, as after a restore with --no-acl; ' +
+          `grant the functions to the roles that need them, and run \`REVOKE EXECUTE ON FUNCTION ${formatEntryFunctions(schemaName)} FROM PUBLIC\``,
       ),
     )
   const usesOneSnapshot = isolation === 'repeatable read' || isolation === 'serializable'
