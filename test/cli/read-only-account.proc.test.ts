@@ -111,7 +111,7 @@ test.for<[string, () => Promise<Urls>, ServerSpec?]>([
     const { writer, reader } = await start()
     const locks = closeAfterTest(connect(writer, { ttl: '10m' }))
     const held = await locks.acquire('held')
-    const onReleaseRequested = vi.fn()
+    const onReleaseRequested = vi.fn<() => void>()
     held.on('release-requested', onReleaseRequested)
     const waiter = closeAfterTest(connect(writer, { ttl: '10m' })).run('held', () => 'served')
     const { token } = await locks.acquire('detached', { detached: true, ttl: '10m' })
@@ -121,20 +121,19 @@ test.for<[string, () => Promise<Urls>, ServerSpec?]>([
     const waiterToken = (await locks.admin.inspect('held'))!.waiters[0]!.fencingToken
 
     const readState = async (): Promise<unknown> => ({
-      locks: (await Array.fromAsync(locks.admin.list()))
-        .map(({ name, holders, waiters }) => {
+      locks: new Map(
+        await Array.fromAsync(locks.admin.list(), ({ name, holders, waiters }) => {
           const requests = [...holders, ...waiters]
-          return [name, requests.map((each) => [each.fencingToken, each.remainingMs > 3_600_000])]
-        })
-        .sort(),
-      jobs: (await Array.fromAsync(locks.admin.listJobs()))
-        .map(({ name, pause, pendingTrigger, lastSuccess }) => [
-          name,
-          pause,
-          pendingTrigger,
-          lastSuccess,
-        ])
-        .sort(),
+          const terms = requests.map((each) => [each.fencingToken, each.remainingMs > 3_600_000])
+          return [name, terms] as const
+        }),
+      ),
+      jobs: new Map(
+        await Array.fromAsync(
+          locks.admin.listJobs(),
+          (job) => [job.name, [job.pause, job.pendingTrigger, job.lastSuccess]] as const,
+        ),
+      ),
     })
     const before = await readState()
 

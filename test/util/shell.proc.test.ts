@@ -27,7 +27,7 @@ const PUNCTUATION = [
   ...Array.from({ length: 95 }, (_, index) => String.fromCharCode(32 + index)).filter((each) =>
     /\W/.test(each),
   ),
-  ...'‘’‚‛“”„«»＂–—\u00A0',
+  ...'‘’‚‛“”„«»＂–—\u00A0'.split(''),
 ]
 const NAMES = [
   ...PUNCTUATION.flatMap((each) => [

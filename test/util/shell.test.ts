@@ -13,9 +13,12 @@ test.each([
 })
 
 // No test runs cmd.exe, which acts on the first six.
-test.each([...'&|<>^%!"$`\\“”„\n\u202E'])('a name that ends in %j gets no command', (character) => {
-  expect(formatCommand('release', `cart:1${character}`, undefined)).toBeUndefined()
-})
+test.each('&|<>^%!"$`\\“”„\n\u202E'.split(''))(
+  'a name that ends in %j gets no command',
+  (character) => {
+    expect(formatCommand('release', `cart:1${character}`, undefined)).toBeUndefined()
+  },
+)
 
 test('a URL that cannot be quoted is replaced with a placeholder, and never left out', () => {
   expect(formatCommand('release', 'a', 'redis://host?replicas=1&family=6', ' --request')).toBe(
