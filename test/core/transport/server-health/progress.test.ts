@@ -18,6 +18,8 @@ test('a short wait on a hung shard reports an outage, although other shards repl
 test('a queue of slow writes does not time out while reads overtake it', async () => {
   const server = createSlowServer(0)
   const { time, locks } = server
+  // The reply to the client's very first command must not hide later progress.
+  await time.runUntilSettled(locks.admin.inspect('other'))
   let writeCount = 0
   server.getDelayMs = ({ op }) => (op === 'acquire' ? 400 * (writeCount += 1) : 0)
   const counts = countOutcomes(20, (index) => locks.tryAcquire(`a:${index}`, { ttl: '1h' }))
