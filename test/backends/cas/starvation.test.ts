@@ -4,6 +4,7 @@
  */
 import { expect, test } from 'vitest'
 import { BASE_BACKOFF_CAP_MS } from '../../../src/backends/cas/starvation.ts'
+import { bindCommands } from '../../harness/helpers/commands.ts'
 import { trackOutcome } from '../../harness/helpers/world.ts'
 import { StoreFixture } from '../../harness/helpers/store-fixture.ts'
 import type { Client } from './starvation-scenarios.ts'
@@ -219,6 +220,39 @@ test('renewing the waiter of a starving client does not claim the lock for it', 
   expect(schedule.reservedUntil).toBeGreaterThan(readAt)
   expect(table.queues[0].entries[0]).toHaveProperty('claimTimeoutMs')
 })
+
+test.each([0, 1])(
+  'one write of a rival renews the starving waiter and no crashed one, despite %i conflicts',
+  async (conflictCount) => {
+    const fixture = new StoreFixture()
+    let isStarving = false
+    let rivalWriteCount = 0
+    const far = fixture.createBackend({ latencyMs: 40 }, (store) => ({
+      compareAndSet: async (request) =>
+        !(isStarving && request.name === 'a') && store.compareAndSet(request),
+    }))
+    // The rival's renewal conflicts once, because its cache is stale. The reservation comes third.
+    const rival = fixture.createBackend({}, (store) => ({
+      compareAndSet: async (request) =>
+        ((rivalWriteCount += 1) !== 3 || conflictCount === 0) && store.compareAndSet(request),
+    }))
+    const waiter = { ttlMs: 2000, waiterTtlMs: 2000, claimTimeoutMs: 2000, blocking: true }
+    const [held, starving] = [fixture.createRequest(LONG_LEASE), fixture.createRequest(waiter)]
+    await fixture.acquire(rival, held)
+    const queued = await fixture.acquire(far, starving)
+    await fixture.acquire(fixture.createBackend(), fixture.createRequest(waiter))
+    // A waiter's renewal needs a write only when part of its TTL has elapsed.
+    await fixture.time.advance(1000)
+    isStarving = true
+    void bindCommands(far).renew(starving, 2000)
+    await fixture.time.advance(600)
+    rivalWriteCount = 0
+    await fixture.runUntilSettled(bindCommands(rival).renew(held, 60_000))
+    await fixture.time.advance(1000)
+    const snapshot = await bindCommands(fixture.createBackend()).inspect('a')
+    expect(snapshot?.waiters).toMatchObject([{ fencingToken: Object(queued).fencingToken }])
+  },
+)
 
 test('a damaged marker cannot pause the clients indefinitely', async () => {
   const fixture = new StoreFixture()
