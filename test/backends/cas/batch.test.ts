@@ -1,9 +1,11 @@
 import fc from 'fast-check'
 import { expect, test } from 'vitest'
+import type { BatchTransport } from '../../../src/backends/cas/batch.ts'
 import { MAX_BATCH_SIZE, RequestBatcher } from '../../../src/backends/cas/batch.ts'
 import { decodeQueue } from '../../../src/backends/cas/codec.ts'
 import type { WriteRequest } from '../../../src/backends/cas/store.ts'
 import type { Command } from '../../../src/contract.ts'
+import { BackendError } from '../../../src/errors.ts'
 import { SimulatedTime } from '../../../src/testing/simulated.ts'
 import { StoreFixture } from '../../harness/helpers/store-fixture.ts'
 
@@ -153,4 +155,41 @@ test('a batch of commands returns and stores the same as those commands one by o
     }),
     { numRuns: 50 },
   )
+})
+
+test.for([
+  ['readMany', 'PERMISSION_DENIED', 'held'],
+  ['compareAndSetMany', 'UNKNOWN', 'held'],
+  ['readMany', 'UNAVAILABLE', 'UNAVAILABLE'],
+  ['compareAndSetMany', 'UNAVAILABLE', 'UNAVAILABLE'],
+] as const)('if %s fails with %s, its commands end as %s', async ([method, code, outcome]) => {
+  const fixture = new StoreFixture()
+  let failureCount = 0
+  const backend = fixture.createBackend({}, (store) => {
+    const transport: BatchTransport = {
+      ...store,
+      maxInFlight: 1,
+      // A transport may decline a batch, whose requests are then sent one by one.
+      readMany: async (names) =>
+        method === 'readMany' ? undefined : Promise.all(names.map((name) => store.read(name))),
+      compareAndSetMany: async () => undefined,
+      [method]: () => ((failureCount += 1), Promise.reject(new BackendError(code, 'refused'))),
+    }
+    const batcher = new RequestBatcher(transport, fixture.clock)
+    return {
+      read: (name) => batcher.read(name),
+      compareAndSet: (each) => batcher.compareAndSet(each),
+    }
+  })
+  const acquire = (name: string) =>
+    fixture.acquire(backend, fixture.createRequest({ name })).then(
+      ({ status }) => status,
+      (error: BackendError) => error.code,
+    )
+  for (const [index, pauseMs] of [0, 0, 61_000].entries()) {
+    await fixture.time.advance(pauseMs)
+    expect(await Promise.all([`a${index}`, `b${index}`].map(acquire))).toEqual([outcome, outcome])
+  }
+  // After an error that batching may have caused, the requests go alone for a minute.
+  expect(failureCount).toBe(outcome === 'held' ? 2 : 3)
 })

@@ -113,3 +113,16 @@ test('a release of a detached lease whose write got no reply does not claim the 
   await expect(send()).rejects.toMatchObject({ code: 'UNAVAILABLE' })
   expect(await send()).toBe(false)
 })
+
+test('close rejects a command whose write is in flight and conflicts, and one behind it', async () => {
+  const fixture = new StoreFixture()
+  const backend = fixture.createBackend({}, () => ({
+    compareAndSet: () => new Promise((resolve) => fixture.clock.after(10, () => resolve(false))),
+  }))
+  const inFlight = fixture.sendAcquire(backend)
+  await fixture.time.advance(5)
+  const outcomes = Promise.allSettled([inFlight, fixture.sendAcquire(backend)])
+  await backend.close()
+  const closed = { reason: { code: 'CLOSED' } }
+  expect(await fixture.runUntilSettled(outcomes)).toMatchObject([closed, closed])
+})

@@ -1,5 +1,6 @@
 /** How a waiter learns of a change: by polling the store, or by watching it. */
 import { expect, test } from 'vitest'
+import { recordBackendEvents } from '../../harness/helpers/commands.ts'
 import { StoreFixture } from '../../harness/helpers/store-fixture.ts'
 
 test('a waiter reads 50 times a second at first, and twice a second while the same holder stays', async () => {
@@ -112,4 +113,15 @@ test('a waiter is notified at once when the document is deleted', async () => {
   fixture.documents.byName.clear()
   await fixture.time.advance(1000)
   expect(isNotified).toBe(true)
+})
+
+test('a disconnect asks for a resync, and is a failover only if writes may be lost', () => {
+  let disconnect = (_mayHaveLostWrites?: boolean): void => {}
+  const backend = new StoreFixture().createBackend({}, () => ({
+    onDisconnect: (listener) => (disconnect = listener),
+  }))
+  const events = recordBackendEvents(backend)
+  disconnect()
+  disconnect(true)
+  expect(events.map(({ type }) => type)).toEqual(['resync', 'resync', 'failover'])
 })
