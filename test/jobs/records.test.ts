@@ -52,3 +52,9 @@ test('the cleanup after a failure keeps the last success, in any order of the re
     }),
   )
 })
+
+test("a pause ends when the server has counted down the record, if the operator's clock is ahead", () => {
+  const times = { at: NEXT_SCHEDULED_AT, writtenAt: NEXT_SCHEDULED_AT, elapsedTtlMs: 400 }
+  const resumed = { ...SCHEDULE, ...times, type: 'resumed', id: 'r', owner: {} } as const
+  expect(readLog([resumed]).skipsUntil).toBe(SCHEDULED_AT + 600)
+})

@@ -91,6 +91,24 @@ test('onStoppedLeading waits for onStartedLeading, whose AbortError is not a fai
   expect([log, warnings]).toEqual([['aborted', 'one stopped: STOPPED'], []])
 })
 
+test.for([
+  ['its reason', (reason: unknown) => reason, 0],
+  ['a wrapped reason', (cause: unknown) => new Error('the query was canceled', { cause }), 0],
+  ['another error', () => new Error('a bug'), 1],
+] as const)(
+  "after a term, only a leader's own error is reported: %s",
+  async ([, toError, errorCount]) => {
+    const world = createWorld()
+    const onError = vi.fn<(error: unknown) => void>()
+    const onStartedLeading = ({ signal }: Lease) =>
+      sleep(world, 3000).then(() => Promise.reject(toError(signal.reason)))
+    const candidate = campaign(world, 'one', [], { onStartedLeading, onError })
+    await world.time.advance(1)
+    await world.time.runUntilSettled(candidate.stop())
+    expect(onError).toHaveBeenCalledTimes(errorCount)
+  },
+)
+
 test('a cleanup in onStoppedLeading that is aborted by its own timeout is a failure', async () => {
   const warnings = collectWarnings()
   const world = createWorld()
