@@ -9,12 +9,16 @@ import {
   utimesSync,
   writeFileSync,
 } from 'node:fs'
+import { createServer } from 'node:net'
 import { join } from 'node:path'
+import { setTimeout as sleep } from 'node:timers/promises'
 import { expect, onTestFinished, test } from 'vitest'
 import type { LockRequest, HeldResult } from '../../../src/contract.ts'
 import { MAX_CAPACITY } from '../../../src/contract.ts'
 import { file } from '../../../src/backends/file/index.ts'
-import { encodeLine } from '../../../src/backends/file/log-line.ts'
+import { encodeChecksummed, encodeLine } from '../../../src/backends/file/log-line.ts'
+import { LOG_FORMAT_VERSION } from '../../../src/backends/file/log.ts'
+import { createInstanceId } from '../../../src/backends/file/peers.ts'
 import type { Lease } from '../../../src/index.ts'
 import { connect } from '../../harness/connect.ts'
 import { closeAfterTest } from '../../harness/helpers/cleanup.ts'
@@ -23,6 +27,7 @@ import { NO_SMALL_DISK, SmallDisk } from '../../harness/servers/small-disk.ts'
 import type { Worker } from '../../harness/helpers/workers.ts'
 import { startWorker, startWorkers, createTempDirectory } from '../../harness/helpers/workers.ts'
 import { DAILY } from '../../harness/helpers/jobs.ts'
+import { createTestStore, seal } from './helpers/test-store.ts'
 
 const IS_ROOT = process.getuid?.() === 0
 const NOBODY_UID = 65_534
@@ -322,3 +327,44 @@ function canRun(command: string, ...args: string[]): boolean {
     return false
   }
 }
+
+test('a store is removed while others wait: the holder loses its lease before a waiter is granted the lock', async () => {
+  const { directory } = createTestStore()
+  const locks = [connect(file({ directory })), connect(file({ directory }))]
+  onTestFinished(async () => void (await Promise.all(locks.map((client) => client.close()))))
+  const [first, second] = locks as [(typeof locks)[0], (typeof locks)[0]]
+  const lease = await first.acquire('a', { ttl: '60s' })
+  const waiting = second.acquire('a', { ttl: '60s' })
+  await sleep(50)
+  rmSync(directory, { recursive: true })
+  const next = await waiting
+  expect(lease.state).toBe('lost')
+  expect(next.fencingToken).toBeGreaterThan(lease.fencingToken)
+})
+
+test.runIf(process.platform === 'linux')(
+  'a segment of a newer format suspends a held lease until it expires',
+  async () => {
+    const { directory } = createTestStore()
+    const backend = file({ directory })
+    const locks = closeAfterTest(connect(backend, { ttl: '4s' }))
+    const lease = await locks.acquire('a')
+    const suspended = new Promise(
+      (resolve) => void lease.on('suspended', () => resolve('suspended')),
+    )
+    // Another live process uses the store.
+    const socket = createServer().listen(join(directory, 's', createInstanceId()))
+    onTestFinished(() => void socket.close())
+    seal(directory)
+    writeFileSync(
+      join(directory, 'log.2'),
+      encodeChecksummed(JSON.stringify({ format: LOG_FORMAT_VERSION + 1 })),
+    )
+    expect(await suspended).toBe('suspended')
+    await new Promise((resolve) => void lease.on('lost', () => resolve(undefined)))
+    expect(() => lease.assertHeld()).toThrow(
+      expect.objectContaining({ code: 'LEASE_LOST', reason: 'expired' }),
+    )
+    await expect(locks.acquire('b')).rejects.toMatchObject({ code: 'INCOMPATIBLE_VERSION' })
+  },
+)

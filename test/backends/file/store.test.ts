@@ -16,7 +16,6 @@ import {
 import { syncBuiltinESMExports } from 'node:module'
 import { createServer } from 'node:net'
 import { join } from 'node:path'
-import { setTimeout as sleep } from 'node:timers/promises'
 import { describe, expect, onTestFinished, test, vi } from 'vitest'
 import type { Backend, HeldResult, WaitingResult } from '../../../src/contract.ts'
 import { file } from '../../../src/backends/file/index.ts'
@@ -176,20 +175,6 @@ describe('a directory in use that is', () => {
       expect((await acquireHeld(open())).fencingToken).toBeGreaterThan(0)
     },
   )
-
-  test('removed while others wait: the holder loses its lease before a waiter is granted the lock', async () => {
-    const { directory } = createTestStore()
-    const locks = [connect(file({ directory })), connect(file({ directory }))]
-    onTestFinished(async () => void (await Promise.all(locks.map((client) => client.close()))))
-    const [first, second] = locks as [(typeof locks)[0], (typeof locks)[0]]
-    const lease = await first.acquire('a', { ttl: '60s' })
-    const waiting = second.acquire('a', { ttl: '60s' })
-    await sleep(50)
-    rmSync(directory, { recursive: true })
-    const next = await waiting
-    expect(lease.state).toBe('lost')
-    expect(next.fencingToken).toBeGreaterThan(lease.fencingToken)
-  })
 })
 
 describe('foreign or damaged content in a store', () => {
@@ -269,31 +254,6 @@ describe('foreign or damaged content in a store', () => {
         readLinkTarget(`/proc/self/fd/${fd}`),
       )
       expect(descriptors.filter((path) => path.startsWith(store.directory))).toEqual([])
-    },
-  )
-
-  test.runIf(process.platform === 'linux')(
-    'a segment of a newer format suspends a held lease until it expires',
-    async () => {
-      const { directory } = createTestStore()
-      const backend = file({ directory })
-      const locks = closeAfterTest(connect(backend, { ttl: '4s' }))
-      const lease = await locks.acquire('a')
-      const suspended = new Promise(
-        (resolve) => void lease.on('suspended', () => resolve('suspended')),
-      )
-      simulateLiveProcess(directory)
-      seal(directory)
-      writeFileSync(
-        join(directory, 'log.2'),
-        encodeChecksummed(JSON.stringify({ format: LOG_FORMAT_VERSION + 1 })),
-      )
-      expect(await suspended).toBe('suspended')
-      await new Promise((resolve) => void lease.on('lost', () => resolve(undefined)))
-      expect(() => lease.assertHeld()).toThrow(
-        expect.objectContaining({ code: 'LEASE_LOST', reason: 'expired' }),
-      )
-      await expect(locks.acquire('b')).rejects.toMatchObject({ code: 'INCOMPATIBLE_VERSION' })
     },
   )
 
