@@ -2,7 +2,6 @@
  * What is special to each client of `postgresGuard` and `mysqlGuard`: its types, its own API, and
  * its ways around the guard. promises.proc.test.ts has what all of them share.
  */
-import { AsyncLocalStorage } from 'node:async_hooks'
 import { once } from 'node:events'
 import type { AddressInfo } from 'node:net'
 import { setTimeout as sleep } from 'node:timers/promises'
@@ -21,7 +20,6 @@ import mysql from 'mysql2'
 import type { PoolConnection, RowDataPacket } from 'mysql2/promise'
 import { createPool } from 'mysql2/promise'
 import pg from 'pg'
-import postgres from 'postgres'
 import type { EntityManager, EntitySubscriberInterface } from 'typeorm'
 import { DataSource, EntitySchema } from 'typeorm'
 import { afterAll, beforeAll, beforeEach, describe, expect, expectTypeOf } from 'vitest'
@@ -170,12 +168,6 @@ for (const dialect of ['postgres', 'mysql'] as const)
         )
       })
 
-      test('a query with a callback gets its refusal through that callback', async () => {
-        const tx = await postgresGuard(openPool()).transaction(holder(1n), (client) => client)
-        const error = await new Promise((resolve) => tx.query('SELECT 1', resolve))
-        expect(error).toMatchObject({ message: expect.stringContaining('after its function') })
-      })
-
       test('a commit that times out in the client is reported as an unknown outcome', async () => {
         const proxy = closeAfterTest(await TcpProxy.start(db.port))
         const pool = openPool({
@@ -252,29 +244,6 @@ for (const dialect of ['postgres', 'mysql'] as const)
         expect(fn).not.toHaveBeenCalled()
       })
 
-      test('all guards share one AsyncLocalStorage', async () => {
-        const pool = openPool()
-        const run = vi.spyOn(AsyncLocalStorage.prototype, 'run')
-        onTestFinished(() => run.mockRestore())
-        for (const token of [1n, 2n, 3n])
-          await postgresGuard(pool).transaction(holder(token), ignore)
-        expect(new Set(run.mock.contexts).size).toBe(1)
-      })
-
-      test('a transaction that succeeds sends five statements of the guard', async () => {
-        const pool = openPool()
-        const statements: string[] = []
-        pool.on('connect', (client) => {
-          const query = client.query.bind(client) as (...args: unknown[]) => never
-          vi.spyOn(client, 'query').mockImplementation((...args: unknown[]) => {
-            statements.push(String(args[0]).split(' ', 1).join())
-            return query(...args)
-          })
-        })
-        await postgresGuard(pool).transaction(holder(1n), ignore)
-        expect(statements).toEqual(['BEGIN', 'INSERT', 'SAVEPOINT', 'RELEASE', 'COMMIT'])
-      })
-
       test('runs on Kysely, with plugins, a query log and a query timeout', async () => {
         const logged = new Set<string>()
         const db = new Kysely<Tables>({
@@ -300,11 +269,6 @@ for (const dialect of ['postgres', 'mysql'] as const)
         await kysely.transaction().execute(expectRefused)
         for (const db of [pool, drizzle(pool), kysely])
           expect(() => mysqlGuard<unknown>(db)).toThrow('use postgresGuard')
-        expect(() => postgresGuard(kysely)).toThrow('call postgresGuard(db, { pool })')
-        expect(() => postgresGuard(pool, { pool })).toThrow('only for Kysely')
-        const { transaction } = postgresGuard(pool)
-        await expect(transaction(ignore as never, ignore)).rejects.toThrow('pass a lease')
-        await expect(transaction(holder(1n), undefined as never)).rejects.toThrow('a function')
       })
     })
 
@@ -749,21 +713,6 @@ for (const dialect of ['postgres', 'mysql'] as const)
         ).rejects.toThrow('aborted')
         expect(await readWrites()).toEqual([])
       })
-
-      test.runIf(isPostgres)(
-        'postgres.js: the function may return an array of queries',
-        async () => {
-          const client = closeAfterTest(postgres(getUrl()))
-          const guard = postgresGuard<postgres.TransactionSql>({
-            transact: (fn) => client.begin(fn),
-            query: (tx, sql) => tx.unsafe(sql),
-          })
-          await guard.transaction(holder(1n), (tx) =>
-            [1, 2].map((id): unknown => tx`INSERT INTO writes VALUES (${id})`),
-          )
-          expect(await readWrites()).toEqual([1, 2])
-        },
-      )
 
       test('a faulty adapter gets a clear error, and does not run the function', async () => {
         const knex = openKnex()

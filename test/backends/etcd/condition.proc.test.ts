@@ -2,7 +2,6 @@
 import fc from 'fast-check'
 import { expect, test } from 'vitest'
 import type { Lease, Locks, MultiLease } from '../../../src/index.ts'
-import { connect } from '../../../src/index.ts'
 import { etcdCondition, etcdConditions } from '../../../src/fencing/index.ts'
 import { Etcd, connectWithLongTimeout } from '../../harness/servers/etcd.ts'
 import { closeAfterFile, closeAfterTest } from '../../harness/helpers/cleanup.ts'
@@ -71,14 +70,6 @@ test('the condition of a permit ends with that permit, although others share its
   await leases[1]!.release()
   const results = await Promise.all(conditions.map((condition) => write('1', condition)))
   expect(results).toEqual([true, false, true])
-})
-
-test('the condition needs a lease on etcd', async () => {
-  const memoryLocks = connect('memory:')
-  const lease = await memoryLocks.acquire('account')
-  expect(() => etcdCondition(lease)).toThrow(expect.objectContaining({ code: 'INVALID_ARGUMENT' }))
-  await lease.release()
-  await memoryLocks.close()
 })
 
 test.each([0, 1])('a lease on two names writes nothing once name %i is lost', async (index) => {

@@ -1,6 +1,5 @@
 /** A database for the tests of guarded transactions. */
 import type { RowDataPacket } from 'mysql2/promise'
-import { createConnection } from 'mysql2/promise'
 import pg from 'pg'
 import { afterAll, beforeAll, beforeEach } from 'vitest'
 import { DatabaseServer, POSTGRES, SECURED_MARIADB } from '../../harness/servers/database.ts'
@@ -36,7 +35,7 @@ const SERVERS = {
  * rows in `writes`, and two in `account`. Create it in a `describe`, to which it adds its hooks.
  */
 export class TestDatabase {
-  readonly #dialect: Dialect
+  readonly dialect: Dialect
   #server!: DatabaseServer
   admin!: Admin
 
@@ -44,11 +43,12 @@ export class TestDatabase {
     return DatabaseServer.isMissing(SERVERS[dialect].spec)
   }
 
-  constructor(dialect: Dialect) {
-    this.#dialect = dialect
+  /** @param server - A running server, which its caller ends. By default, one is started. */
+  constructor(dialect: Dialect, server?: DatabaseServer) {
+    this.dialect = dialect
     const { spec, initialDatabase, setupSql } = SERVERS[dialect]
     beforeAll(async () => {
-      this.#server = await DatabaseServer.start(spec)
+      this.#server = server ?? (await DatabaseServer.start(spec))
       const bootstrap = await this.openAdmin(this.getUrl({ database: initialDatabase }))
       for (const name of ['app', 'other']) await bootstrap.query(`CREATE DATABASE ${name}`)
       await bootstrap.end()
@@ -59,7 +59,7 @@ export class TestDatabase {
     })
     afterAll(async () => {
       await this.admin.end()
-      await this.#server.end()
+      if (!server) await this.#server.end()
     })
     beforeEach(async () => {
       await this.admin.query(sqlGuard(dialect).schema)
@@ -76,7 +76,7 @@ export class TestDatabase {
   /** Calls `fn` while the server is shut down. */
   async whileStopped(fn: () => Promise<void>): Promise<void> {
     await this.admin.end()
-    await this.#server.stop(this.#dialect === 'postgres' ? 'SIGINT' : 'SIGTERM')
+    await this.#server.stop(this.dialect === 'postgres' ? 'SIGINT' : 'SIGTERM')
     try {
       await fn()
     } finally {
@@ -86,12 +86,12 @@ export class TestDatabase {
   }
 
   readonly getUrl = (parts: { user?: string; port?: number; database?: string } = {}): string => {
-    const { user = SERVERS[this.#dialect].adminUser, port = this.port, database = 'app' } = parts
-    return `${this.#dialect}://${user}@127.0.0.1:${port}/${database}`
+    const { user = SERVERS[this.dialect].adminUser, port = this.port, database = 'app' } = parts
+    return `${this.dialect}://${user}@127.0.0.1:${port}/${database}`
   }
 
   readonly openAdmin = async (url: string = this.getUrl()): Promise<Admin> => {
-    if (this.#dialect === 'mysql') return createConnection(url)
+    if (this.dialect === 'mysql') return (await import('mysql2/promise')).createConnection(url)
     const client = new pg.Client(url)
     await client.connect()
     return client
@@ -99,7 +99,7 @@ export class TestDatabase {
 
   readonly readRows = async (statement: string): Promise<Record<string, unknown>[]> => {
     const result = await this.admin.query(statement)
-    if (this.#dialect === 'mysql') return (result as [RowDataPacket[]])[0]
+    if (this.dialect === 'mysql') return (result as [RowDataPacket[]])[0]
     return (result as pg.QueryResult).rows
   }
 
