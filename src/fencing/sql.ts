@@ -56,7 +56,7 @@ export function parseGuardOptions(
     throw new ArgumentTypeError(
       `schema is ${describeValue(schema)}; it must have ${SCHEMA_NAME_RULE.description}`,
     )
-  return { idleTimeoutMs: parseIdleTimeout({ idleTimeout }), schemaName }
+  return { idleTimeoutMs: parseIdleTimeout(idleTimeout), schemaName }
 }
 
 /** The result of a statement, as one object per row. */
