@@ -135,7 +135,7 @@ function createPermissionRules(schemaName: string): ErrorRule[] {
     [
       SCHEMA_DENIAL_PATTERN,
       'PERMISSION_DENIED',
-      `to lock in a schema that this role owns, connect every client with a URL that has lockSchema=NAME. Or, as the database owner, run the output of ${steps}`,
+      `as the database owner, run the output of ${steps}. Or, to lock in a schema that this role owns, connect every client with a URL that has lockSchema=NAME`,
     ],
   ]
 }
