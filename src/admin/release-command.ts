@@ -13,8 +13,7 @@ import { formatCommand } from '../util/shell.ts'
  *
  * @param url - The server's URL without its password, so that the command reaches the same server.
  * @param mustForce - Whether a request is useless, as for a waiter, or a holder that has ignored one.
- * @returns `undefined` if the name is not safe to paste into a shell, or if the holder is not a
- *   holdfast client.
+ * @returns `undefined` if the holder is not a holdfast client.
  */
 export function formatReleaseCommand(
   { name, kind }: { readonly name: string; readonly kind: string },

@@ -116,8 +116,7 @@ export class SnapshotSource {
       notices: error ? [] : this.#getNotices(),
       listingCaveat: describeUnlistedLocks(this.#admin),
       allowsRelease,
-      demoCommand:
-        url && formatCommand('run', `${this.#target.prefix}demo`, url)?.concat(' -- sleep 60'),
+      demoCommand: url && `${formatCommand('run', `${this.#target.prefix}demo`, url)} -- sleep 60`,
       totals: {
         problemCount: [...locks, ...jobs, ...elections].filter(({ status }) =>
           needsAttention(status),

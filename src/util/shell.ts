@@ -29,24 +29,28 @@ export function quoteForShell(text: string): string | undefined {
 }
 
 /**
- * Formats `holdfast COMMAND NAME OPTIONS --url URL`.
+ * Formats `holdfast COMMAND NAME OPTIONS --url URL`. A name or a URL that cannot be quoted is
+ * replaced with a placeholder, which the operator fills in.
  *
- * @param url - The server's URL without its secrets. If it cannot be quoted, a placeholder stands
- *   for it, because without the option the command could reach another server.
+ * @param url - The server's URL without its secrets.
  * @param options - Options that need no quotes, each after a space.
- * @returns `undefined` if the name cannot be quoted.
  */
 export function formatCommand(
   command: string,
   name: string,
   url: string | undefined,
   options = '',
-): string | undefined {
-  const argument = quoteForShell(name)
-  if (argument === undefined) return undefined
-  const flags = url === undefined ? options : `${options} --url ${quoteForShell(url) ?? 'URL'}`
+): string {
+  const argument = quoteForShell(name) ?? 'PUT_NAME_HERE'
+  const flags = url === undefined ? options : `${options} --url ${quoteUrl(url)}`
   // A name that looks like an option must come last, after `--`.
   return name.startsWith('-')
     ? `holdfast ${command}${flags} -- ${argument}`
     : `holdfast ${command} ${argument}${flags}`
+}
+
+/** Also accepts `&`, which separates the parameters. A URL comes from the operator, not a visitor. */
+function quoteUrl(url: string): string {
+  if (quoteForShell(url.replaceAll('&', '?')) === undefined) return 'PUT_URL_HERE'
+  return quoteForShell(url) ?? `"${url}"`
 }

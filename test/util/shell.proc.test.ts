@@ -59,8 +59,8 @@ test.for(Object.entries(SHELLS))(
   ([shell, args], { skip }) => {
     const home = mkdtempSync(join(root, shell))
     const cwd = mkdtempSync(join(home, 'cwd'))
-    const url = 'redis://…@host/0?a=b'
-    const names = NAMES.filter((name) => formatCommand('release', name, url) !== undefined)
+    const url = 'redis://…@host/0?a=b&c=d'
+    const names = NAMES.filter((name) => !formatCommand('release', name, url).includes('PUT_'))
     const commands = names.map((name) => formatCommand('release', name, url))
     const env = {
       PATH: `${root}${delimiter}${process.env['PATH']}`,

@@ -14,14 +14,20 @@ test.each([
 
 // No test runs cmd.exe, which acts on the first six.
 test.each('&|<>^%!"$`\\“”„\n\u202E'.split(''))(
-  'a name that ends in %j gets no command',
+  'a name that ends in %j is replaced with a placeholder',
   (character) => {
-    expect(formatCommand('release', `cart:1${character}`, undefined)).toBeUndefined()
+    expect(formatCommand('release', `cart:1${character}`, undefined)).toBe(
+      'holdfast release PUT_NAME_HERE',
+    )
   },
 )
 
-test('a URL that cannot be quoted is replaced with a placeholder, and never left out', () => {
-  expect(formatCommand('release', 'a', 'redis://host?replicas=1&family=6', ' --request')).toBe(
-    'holdfast release a --request --url URL',
+test.each([
+  ['redis://host', 'redis://host'],
+  ['redis://host?replicas=1&family=6', '"redis://host?replicas=1&family=6"'],
+  ['file:/home/$USER/locks?shared&a=b', 'PUT_URL_HERE'],
+])('the URL %s is never left out', (url, argument) => {
+  expect(formatCommand('release', 'a', url, ' --request')).toBe(
+    `holdfast release a --request --url ${argument}`,
   )
 })

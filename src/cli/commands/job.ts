@@ -47,8 +47,7 @@ export const jobPause: CliCommand = defineCommand({
     operate(url, name, async (locks) => {
       const wasPaused = !(await locks.admin.pauseJob(name, { reason }))
       const job = await tryInspect(locks, name)
-      const command = suggestJobCommand('resume', name)
-      const advice = command ? `. To resume it: ${command}` : ''
+      const advice = `. To resume it: ${suggestJobCommand('resume', name)}`
       const state = wasPaused ? 'was already paused' : 'is paused'
       return { text: `${state}${describeCurrentRun(job, 'continues')}${advice}`, job, wasPaused }
     }),
