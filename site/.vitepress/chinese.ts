@@ -10,7 +10,11 @@ import { readRecipeMenu } from './recipes.ts'
 const PAGES = [
   'README',
   'getting-started',
+  'locking',
+  'fencing-tokens',
   'choosing-a-backend',
+  'backends/redis',
+  'backends/etcd',
   'comparison',
   'recipes',
   'guarantees',
