@@ -50,6 +50,7 @@ const PAGES_WITH_OWN_TESTS = [
   'docs/graceful-shutdown.md',
   'docs/process-exit.md',
   'docs/backends/kubernetes.md',
+  'docs/recipes/oauth-token-refresh.md',
 ]
 const blocks = pages
   .flatMap(readCodeBlocks)

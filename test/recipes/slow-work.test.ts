@@ -2,10 +2,12 @@
  * Runs the recipes on simulated time, with the client of docs/production.md in place of their own.
  * Their work outlasts that client's `wait` and `maxHold`, throws, or loses its lease.
  */
+import { DatabaseSync } from 'node:sqlite'
 import { describe, expect, test, vi } from 'vitest'
 import type { ConnectOptions } from '../../src/index.ts'
 import { connect, httpStatus, LeaseLostError } from '../../src/index.ts'
 import { memoryBackend, simulatedTime } from '../../src/testing/index.ts'
+import { closeAfterTest } from '../harness/helpers/cleanup.ts'
 import { PRODUCTION_OPTIONS } from '../harness/helpers/production-options.ts'
 import {
   CALLER_COUNT,
@@ -331,5 +333,60 @@ describe('an OAuth refresh that takes 90 seconds', () => {
     await service.settle(a.newToken(old), service.revoke('login'), service.sleep(100_000))
     expect(await service.settle(b.newToken(old))).toEqual([{ access: 'new' }])
     expect(service.startCount).toBe(1)
+  })
+})
+
+describe('an OAuth refresh on a server that takes 90 seconds', () => {
+  const old = { access: 'old', refresh: 'first' }
+  const rotated = { access: 'new', refresh: 'second' }
+
+  /** SQLite runs the recipe's statements, because simulated time does not wait for a server. */
+  async function start() {
+    const service = new Service()
+    const database = closeAfterTest(new DatabaseSync(':memory:'))
+    database.exec(`CREATE TABLE logins (id, access, refresh);
+      INSERT INTO logins VALUES ('ada', 'old', 'first')`)
+    async function query(text: string, values: string[]) {
+      const rows = database.prepare(text.replaceAll('$', '?')).all(...values)
+      return { rows, rowCount: database.prepare('SELECT changes() AS count').get()!['count'] }
+    }
+    const [a, b] = await service.startTwo<'readLogin' | 'refreshLogin'>(
+      readRecipe('refreshLogin'),
+      { pool: { query }, refresh: () => service.work(90_000).then(() => rotated) },
+    )
+    return { service, database, a, b }
+  }
+
+  test('is not repeated by another replica', async () => {
+    const { service, a, b } = await start()
+    const outcomes = await service.settle(
+      a.refreshLogin('ada', old),
+      service.sleep(80_000).then(() => b.refreshLogin('ada', old)),
+    )
+    expect(service.startCount).toBe(1)
+    expect(outcomes).toEqual([rotated, rotated])
+  })
+
+  test('saves its token even after a lost lease', async () => {
+    const { service, a, b } = await start()
+    const [outcome] = await service.settle(
+      a.refreshLogin('ada', old),
+      service.revoke('login:ada'),
+      service.sleep(100_000),
+    )
+    expect(outcome).toBe('LEASE_LOST')
+    expect(await service.settle(b.refreshLogin('ada', old))).toEqual([rotated])
+    expect(service.startCount).toBe(1)
+  })
+
+  test('keeps and returns a login that has replaced the old one meanwhile', async () => {
+    const { service, database, a, b } = await start()
+    const logIn = () => database.exec(`UPDATE logins SET access = 'other', refresh = 'third'`)
+    const [outcome] = await service.settle(
+      a.refreshLogin('ada', old),
+      service.sleep(1000).then(logIn),
+    )
+    const login = { access: 'other', refresh: 'third' }
+    expect([outcome, await b.readLogin('ada')]).toEqual([login, login])
   })
 })

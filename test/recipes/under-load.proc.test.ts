@@ -9,6 +9,7 @@ import { createServer } from 'node:http'
 import type { AddressInfo } from 'node:net'
 import { join } from 'node:path'
 import { setImmediate as nextTurn } from 'node:timers/promises'
+import { PGlite } from '@electric-sql/pglite'
 import { createKeyv } from '@keyv/redis'
 import { Queue, Worker } from 'bullmq'
 import express from 'express'
@@ -391,4 +392,28 @@ describe('a CLI tool', () => {
     expect(outcomes).toEqual({ broken: 1, '{"access":"new"}': CALLER_COUNT - 1 })
     expect(refresh).toHaveBeenCalledTimes(2)
   })
+})
+
+test('a service refreshes each login once, after a failed attempt', async () => {
+  const postgres = closeAfterTest(new PGlite())
+  await postgres.exec(`CREATE TABLE logins (id text PRIMARY KEY, access text, refresh text);
+    INSERT INTO logins VALUES ('ada', 'old', 'a'), ('bob', 'old', 'b')`)
+  async function query(text: string, values: string[]) {
+    const { rows, affectedRows } = await postgres.query(text, values)
+    return { rows, rowCount: affectedRows }
+  }
+  const refresh = vi
+    .fn<(token: string) => Promise<object>>(async (token) => ({ access: token, refresh: 'next' }))
+    .mockImplementationOnce(fail)
+  // The test's client has a longer `wait`, for busy machines.
+  const recipe = readRecipe('refreshLogin').replace(`wait: '30s', `, '')
+  const scope = { connect: () => connectReplica(server.url), pool: { query }, refresh }
+  const replicas = await Promise.all([1, 2].map(() => startReplica<'refreshLogin'>(recipe, scope)))
+  const outcomes = await callConcurrently(replicas, async ({ refreshLogin }, index) => {
+    const [id, access] = index % 4 < 2 ? ['ada', 'a'] : ['bob', 'b']
+    expect(await refreshLogin(id, { access: 'old' })).toEqual({ access, refresh: 'next' })
+    return 'refreshed'
+  })
+  expect(outcomes).toEqual({ broken: 1, refreshed: CALLER_COUNT - 1 })
+  expect(refresh).toHaveBeenCalledTimes(3)
 })
