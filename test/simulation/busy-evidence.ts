@@ -42,12 +42,16 @@ export function checkBusyEvidence(
       hold === id || (!isLabeled && !hold && from >= invoked!.at)
     // One of the requests may be the caller's own. A second one blocks it, even if that is its own too.
     if (queued.length > 1 || !queued.every(mayBeOwn)) return true
+    // A request without a label may also belong to another call of this process.
+    const others = calls.get(invoked!.name)!
+    const mayOwnRequest = (call: Hold): boolean =>
+      call.id !== id && queued.some(({ from }) => call.invoked!.at <= from && from <= getEnd(call))
+    if (!isLabeled && others.some(mayOwnRequest)) return true
     const overlaps = ({ name, from, until }: Competitor): boolean =>
       name === invoked!.name && from <= failed!.at && until >= invoked!.at
     if (competitors.some((each) => each.process !== process && overlaps(each))) return true
     // On a compare-and-swap store, the writes of another client conflict before any is queued. The
     // conflict may be that of an earlier local call, behind which this one has waited.
-    const others = calls.get(invoked!.name)!
     const since = others
       .filter((call) => call.process === process && getResultAt(call) >= invoked!.at)
       .reduce((at, call) => Math.min(at, call.invoked!.at), invoked!.at)
