@@ -246,7 +246,7 @@ describe.runIf(server)('on PostgreSQL', () => {
       const query = vi.spyOn(pg.Client.prototype, 'query')
       onTestFinished(() => query.mockRestore())
       for (let step = 0; step < 4; step += 1) {
-        vi.advanceTimersByTime(0.9 * HOUR_MS)
+        vi.advanceTimersByTime(HOUR_MS - 1)
         await tx.query('SELECT 2')
       }
       expect(query).toHaveBeenCalledTimes(4)
