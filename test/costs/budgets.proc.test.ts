@@ -49,6 +49,13 @@ const BUDGETS: readonly Row[] = [
     postgres: { statements: 3, pages: 52 },
   },
   {
+    title: 'a handover with an early claim, with N waiters',
+    measure: operations.handOverWithEarlyClaim,
+    sizes: [10, 300],
+    growth: 'constant',
+    redis: { scripts: 1, commands: 11 },
+  },
+  {
     title: 'a handover after N others, during a long transaction',
     measure: operations.handOverInLongTransaction,
     sizes: [10, 600],

@@ -1,5 +1,6 @@
 /** The rows of the table of budgets. Each function fills a server, and measures one operation. */
 import { expect } from 'vitest'
+import type { LockRequest } from '../../src/contract.ts'
 import { MAX_CAPACITY } from '../../src/contract.ts'
 import type { Lease, Locks } from '../../src/index.ts'
 import { closeAfterTest } from '../harness/helpers/cleanup.ts'
@@ -23,6 +24,23 @@ export async function handOverLock(testbed: Testbed, waiters: number): Promise<C
   return testbed.measure(async () => {
     await handOver()
     await testbed.enqueue(['lock:busy'])
+  })
+}
+
+/** One batch releases the lock and claims it for the first waiter, as within one client. */
+export async function handOverWithEarlyClaim(testbed: Testbed, waiters: number): Promise<Counts> {
+  const queue: LockRequest[] = []
+  while (queue.length <= ROUNDS) queue.push(await testbed.enqueue(['lock:busy']))
+  await testbed.enqueue(repeat('lock:busy', waiters - ROUNDS))
+  return testbed.measure(async () => {
+    const [holder, waiter] = [queue.shift()!, queue[0]!]
+    const [, claim] = await Promise.all(
+      testbed.crowd.execute([
+        { op: 'release', ref: holder, retainMs: 0 },
+        { op: 'renew', ref: waiter, ttlMs: waiter.ttlMs },
+      ]),
+    )
+    expect(claim).toMatchObject({ status: 'held' })
   })
 }
 

@@ -187,7 +187,7 @@ test('a lock uses a fast path unless it is about to get, or lose, its queue of w
   expect(await getPath(release(first))).toBe('fast')
 })
 
-/** Single commands on one contended lock, of which most can take the fast path of a handover. */
+/** Calls on one contended lock, of which most can take the fast path of a handover. */
 const handoverStep: fc.Arbitrary<Step> = (() => {
   const selector = { name: fc.constant(0), requestIndex: fc.nat(7) }
   const durationMs = fc.constantFrom(250, 1000, 5000, 5000)
@@ -213,21 +213,26 @@ const handoverStep: fc.Arbitrary<Step> = (() => {
       tombstone: rarely,
     }),
   )
+  const firstOwners = { name: fc.constant(0), requestIndex: fc.nat(2) }
+  const earlyClaim = fc.tuple(
+    fc.record({ op: fc.constant('release' as const), ...firstOwners, retainMs: fc.constant(0) }),
+    fc.record({ op: fc.constant('renew' as const), ...firstOwners, ttlMs: durationMs }),
+  )
   const clock = fc.constantFrom('server' as const, 'process' as const)
   return fc.oneof(
+    { weight: 3, arbitrary: earlyClaim.map((request) => ({ process: 0, request })) },
     { weight: 16, arbitrary: command.map((each) => ({ process: 0, request: [each] })) },
     { weight: 4, arbitrary: fc.record({ advanceMs: fc.constantFrom(1, 1, 50, 249, 900) }) },
     { weight: 1, arbitrary: fc.record({ clock, skewMs: fc.constantFrom(0, 600, -600) }) },
   )
 })()
 
-test('the fast path of a handover matches the reference, and stores what the general path would', async () => {
+/** Compares the script with the reference, and what it stores with its general path alone. */
+async function expectMatchesGeneralPath(examples: readonly Step[][]): Promise<void> {
   const generalPathOnly = createScriptVariants(
     INSTRUMENTED_SOURCE.replace('if head and not lastToken and', 'if false and'),
   )
   expect(generalPathOnly).not.toEqual(INSTRUMENTED_SCRIPTS)
-  const sequences = fc.array(handoverStep, { minLength: 40, maxLength: 40 })
-  const examples = fc.sample(sequences, IS_QUICK ? 15 : 100)
   const states: string[][] = []
   for (const scripts of [INSTRUMENTED_SCRIPTS, generalPathOnly]) {
     const dumps: string[] = []
@@ -242,6 +247,52 @@ test('the fast path of a handover matches the reference, and stores what the gen
     await expectMatchesReference(open, { runs: examples.length + 1, examples })
   }
   expect(states[0]).toEqual(states[1])
+}
+
+test('the fast path of a handover matches the reference, and stores what the general path would', () => {
+  const sequences = fc.array(handoverStep, { minLength: 40, maxLength: 40 })
+  return expectMatchesGeneralPath(fc.sample(sequences, IS_QUICK ? 15 : 100))
+})
+
+test('so does a release with an early claim, and each call that resembles one', () => {
+  const [holder, next, last, stranger] = [0, 1, 2, 3]
+  const terms = { ...EXCLUSIVE, weight: 3, capacity: 3, claimTimeoutMs: 400 }
+  const release = (requestIndex: number, retainMs = 0) =>
+    ({ op: 'release', name: 0, requestIndex, retainMs }) as const
+  const claim = (requestIndex: number, ttlMs = 5000) =>
+    ({ op: 'renew', name: 0, requestIndex, ttlMs }) as const
+  const calls = [
+    ...[holder, next, last, stranger].flatMap((claimer) => [
+      [release(holder), claim(claimer)],
+      [release(claimer), claim(last)],
+    ]),
+    // Shorter than the lease of the promotion.
+    [release(holder), claim(next, 50)],
+    [release(holder, 80), claim(next)],
+    [{ ...release(holder), tombstone: true }, claim(next)],
+    [release(holder), release(next)],
+    [release(holder), acquireCommand(0, next, terms)],
+    [release(holder), claim(next), claim(last)],
+    [claim(holder), claim(next)],
+  ]
+  const queues = [[3], [3, 3], [3, 3, 3], [3, 1, 1], [1, 1, 3]].map((weights) =>
+    weights.map((weight, owner): Step => ({
+      process: 0,
+      request: [acquireCommand(0, owner, { ...terms, weight })],
+    })),
+  )
+  // The fast paths need a time after the last fencing token.
+  const tick = { advanceMs: 1 }
+  const delays: readonly Step[] = IS_QUICK
+    ? [tick]
+    : [tick, { advanceMs: 999 }, { clock: 'process', skewMs: -600 }]
+  return expectMatchesGeneralPath(
+    queues.flatMap((queue) =>
+      delays.flatMap((delay) =>
+        calls.map((request): Step[] => [...queue, tick, delay, { process: 0, request }, 'inspect']),
+      ),
+    ),
+  )
 })
 
 // The script samples 10 holders, and scans up to 100. many-holders.proc.test.ts has more holders.

@@ -13,8 +13,9 @@
 --   2..  Two strings for each command: its owner token (empty if it has none), and its op and
 --        arguments, one on each line.
 --
--- Returns one reply per command (decoded by `engine/reply-decoder.ts`). The fast path returns a
--- bare integer instead: the fencing token of a lease with the requested TTL, or the 1 of a release.
+-- Returns one reply per command (decoded by `engine/reply-decoder.ts`). For a single command, a
+-- fast path may return a bare integer instead: the fencing token of a lease with the requested TTL,
+-- or the 1 of a release.
 --
 -- The head has two layouts, and both start with the byte FORMAT. The compact one is a `struct`:
 --   FORMAT, COMPACT, lastToken
@@ -64,13 +65,18 @@ local CLAIM_LEASE_FACTOR = 1.125
 -- Fast paths
 --
 -- They serve a call with one command: on an uncontended lock, or in the handover of an exclusive one.
+-- They also serve an early claim: a release, followed by a renewal for the waiter that it promotes.
 -- In any other case, they fall through before their first write.
 --
 -- Redis creates a script's functions anew on every call. This section returns before the functions
 -- of the general path are defined, so do not add functions or constant tables to it.
 ----------------------------------------------------------------------------------------------------
 
-if not ARGV[4] then
+local claimerToken = ARGV[4]
+local claimTtl = claimerToken and not ARGV[6] and ARGV[3] == 'release'
+  and string.match(ARGV[5], '^renew\n(%d+)')
+
+if claimTtl or not claimerToken then
   local ownerToken, command, headKey = ARGV[2], ARGV[3], KEYS[1]
   local head = call('GET', headKey)
   local _, lastToken, expiresAt, heldTtl, clientRenewedAt, holderToken, acquireOffset
@@ -85,7 +91,7 @@ if not ARGV[4] then
   --
   -- `lastToken` is nil for any other head. It is ahead of the clock after a backward step, and then
   -- the next token is not the time, and the key must live longer.
-  if lastToken and lastToken < now then
+  if lastToken and lastToken < now and not claimTtl then
     local isHolder = holderToken == ownerToken and expiresAt > now
     if isHolder and command == 'release' then
       -- The TTL is IDLE_RETENTION, in milliseconds.
@@ -138,13 +144,20 @@ if not ARGV[4] then
       local renewalTtl = isHolder and string.match(command, '^renew\n(%d+)')
       local reply
 
-      if isRelease and weight == capacity then
+      if isRelease and weight == capacity and (not claimTtl or claimerToken == subject) then
         call('ZREM', orderKey, ownerToken)
         call('HDEL', requestsKey, ownerToken)
         requestCount, grantedAt, reply = requestCount - 1, now, 1
         ttl = claimTimeout and math.ceil(claimTimeout * CLAIM_LEASE_FACTOR) or waiterTtl
-        local message = string.format('%.0f %s', fencingToken, headKey)
-        redis.pcall('PUBLISH', cjson.decode(ownerJson).inbox, message)
+        if claimTtl then
+          -- The general path stores the promotion first, and a renewal never shortens its lease.
+          minExpiry = math.min(minExpiry, now + ttl)
+          ttl, claimTimeout = math.max(claimTtl + 0, ttl), nil
+          reply = { 1, { 'held', fencingToken, ttl } }
+        else
+          local message = string.format('%.0f %s', fencingToken, headKey)
+          redis.pcall('PUBLISH', cjson.decode(ownerJson).inbox, message)
+        end
       elseif renewalTtl and renewalTtl + 0 >= ttl then
         ttl, claimTimeout, reply = renewalTtl + 0, nil, fencingToken
       elseif not isRelease then
