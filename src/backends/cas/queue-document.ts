@@ -163,7 +163,8 @@ export class QueueDocument implements MonitoredDocument {
   ): Promise<WorkingCopy> {
     const copy = await this.#cache.read(getCommands(batch), options)
     const { roundTripMs, isSoleWriter } = this.#cache.lastRead
-    const hasConflict = this.#backoff.conflictCount > 0 && !isSoleWriter
+    // If the document is gone, the store has deleted it, and no other client has written it.
+    const hasConflict = this.#backoff.conflictCount > 0 && !isSoleWriter && copy.version !== ''
     // A new caller must not take an earlier conflict for a busy lock, if the lock is free by now.
     if (hasConflict && (!this.#hasAcquireSinceConflict || copy.table.entryCount > 0))
       this.#emitContention()
@@ -255,9 +256,11 @@ export class QueueDocument implements MonitoredDocument {
   /** Ends a round by writing its working copy, unless another client has a reservation. */
   async #commitByWrite({ batch, commands, copy, mustReserve }: Round): Promise<void> {
     const nowMs = copy.now.monotonicMs
+    // In a write from the cache, `nowMs` is an estimate that can be a round trip ahead.
+    const earliestMs = Math.max(copy.now.wallMs, this.#cache.lastRead.storeTimeMs)
     const isStarving = this.#starvation.isStarving(this.#backoff.conflictCount, nowMs, batch)
     if (isStarving) {
-      void this.#starvation.requestReservation(nowMs, batch)
+      void this.#starvation.requestReservation(earliestMs, batch)
     } else if (mustDefer(commands, copy.base.schedule, nowMs)) {
       this.#backoff.recordDeferral()
       this.#emitContention()
@@ -266,6 +269,7 @@ export class QueueDocument implements MonitoredDocument {
     const isFromCache = copy.source === 'cache'
     const { schedule, mustCheck } = this.#starvation.createSchedule(copy.base.schedule, {
       nowMs,
+      earliestMs,
       requestCount: copy.table.entryCount,
       isStarving,
       isStreak: isFromCache && this.#cache.lastRead.isSoleWriter,

@@ -123,7 +123,7 @@ export class StarvationGuard {
     return handicapMs > 0 && (this.#hasRequested || totalMs >= STARVATION_THRESHOLD_MS)
   }
 
-  /** Writes a marker for commands that were applied at the store's time `readAt`. */
+  /** Writes a marker for commands that were applied at the store's time `readAt`, or later. */
   async requestReservation(readAt: number, applied: readonly AppliedCommand[]): Promise<void> {
     this.#hasRequested = true
     if (this.#isWritingMarker) return
@@ -203,19 +203,21 @@ export class StarvationGuard {
     previous: WriteSchedule | undefined,
     write: {
       readonly nowMs: number
+      /** A time that the store's clock has reached. A later end would leave a reservation open. */
+      readonly earliestMs: number
       readonly requestCount: number
       readonly isStarving: boolean
       /** Whether this client writes back to back without reading, which no rival can overtake. */
       readonly isStreak: boolean
     },
   ): { readonly schedule: WriteSchedule; readonly mustCheck: boolean } {
-    const { nowMs, requestCount, isStarving, isStreak } = write
+    const { nowMs, earliestMs, requestCount, isStarving, isStreak } = write
     const roundTripMs = isStreak ? 0 : Math.round(10 * this.#roundTripMs) / 10
     const writtenAt = Math.floor(nowMs)
     const schedule = { writtenAt, checkedAt: writtenAt, reservedUntil: 0, roundTripMs }
     if (!previous) return { schedule, mustCheck: false }
     if (isStarving)
-      return { schedule: { ...schedule, reservedUntil: Math.ceil(nowMs) }, mustCheck: false }
+      return { schedule: { ...schedule, reservedUntil: Math.ceil(earliestMs) }, mustCheck: false }
     const requestedMs = this.getRequestedMs(previous, nowMs)
     schedule.reservedUntil =
       requestedMs > 0 ? writtenAt + requestedMs : getReservedUntil(previous, nowMs)

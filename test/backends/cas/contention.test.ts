@@ -79,6 +79,43 @@ test('a conflict before a call does not make a free lock busy for it', async () 
   expect(caller.error).toMatchObject({ code: 'UNAVAILABLE' })
 })
 
+test('a document that the store deletes just before a write does not make a free lock busy', async () => {
+  const fixture = new StoreFixture()
+  await fixture.runUntilSettled(connectLocks(fixture, fixture.createBackend()).run('a', () => {}))
+  let writeCount = 0
+  const backend = fixture.createBackend({}, (store) => ({
+    async compareAndSet(write) {
+      writeCount += 1
+      if (writeCount === 1) fixture.documents.byName.delete(write.name)
+      else await new Promise<void>((resolve) => fixture.clock.after(1000, resolve))
+      return store.compareAndSet(write)
+    },
+  }))
+  const caller = trackOutcome(connectLocks(fixture, backend).acquire('a', { wait: 500 }))
+  await fixture.time.advance(2000)
+  expect(caller.error).toMatchObject({ code: 'UNAVAILABLE' })
+})
+
+test.each([300, 600])(
+  "a lock is free as soon as a starving client has released it, whose estimate of the store's clock is %i ms ahead",
+  async (aheadMs) => {
+    const fixture = new StoreFixture()
+    const nearby = connectLocks(fixture, fixture.createBackend())
+    await fixture.runUntilSettled(nearby.run('a', () => {}))
+    // The estimate assumes that the store has read its clock when the request was sent.
+    const distant = fixture.createBackend({}, (store) => ({
+      async read(name) {
+        await new Promise<void>((resolve) => fixture.clock.after(aheadMs, resolve))
+        return store.read(name)
+      },
+    }))
+    await fixture.runUntilSettled(connectLocks(fixture, distant).run('a', () => {}))
+    const caller = trackOutcome(nearby.run('a', { wait: 50 }, () => 'ran'))
+    await fixture.time.advance(1000)
+    expect(caller).toMatchObject({ value: 'ran' })
+  },
+)
+
 test('endless write conflicts fail an acquire after a minute, and a tryAcquire within seconds', async () => {
   const fixture = new StoreFixture()
   await fixture.runUntilSettled(connectLocks(fixture, fixture.createBackend()).run('a', () => {}))
