@@ -126,16 +126,34 @@ class LivenessChecker {
     const { requestMs = 0, promotionMs = 0, connectMs = 0 } = this.#options
     const limitMs = requestMs + (this.#findRequest(hold) ? promotionMs : 0)
     const waitedMs = hold.failed.at - invokedAt
+    const turnMs = hold.failed.at - this.#getTurnAt(hold, invokedAt, hold.failed.at)
     const isConnected = this.#history.events.some(
       ({ kind, process, at }) => kind === 'granted' && process === hold.process && at <= invokedAt,
     )
     const isSkipped = this.#cases.skips('liveness/available', {
       unresponsive:
-        waitedMs < (hold.invoked?.requestCount ?? 1) * limitMs + (isConnected ? 0 : connectMs),
+        turnMs < (hold.invoked?.requestCount ?? 1) * limitMs + (isConnected ? 0 : connectMs),
       backlog: this.#wasInBacklog(hold, hold.failed.at),
       'slow-grant': waitedMs >= (hold.invoked?.tryWithinMs ?? Infinity),
     })
     if (!isSkipped) this.#report(hold, `${hold.id} failed with UNAVAILABLE without a fault`)
+  }
+
+  /**
+   * Returns when the server could start on a call. A client keeps the commands for one lock in order,
+   * so a call waits for the cancellation of an earlier one that has ended without an answer.
+   */
+  #getTurnAt(hold: Hold, invokedAt: number, failedAt: number): number {
+    const holds = [...this.#history.holds.values()]
+    const cancellations = holds.slice(0, holds.indexOf(hold)).flatMap((earlier) => {
+      const { process, invoked, failed } = earlier
+      const isAhead = process === hold.process && invoked?.name === hold.invoked?.name
+      if (!isAhead || !failed || failed.code === 'LOCK_BUSY') return []
+      return invokedAt <= failed.at && failed.at < failedAt
+        ? failed.at + this.#options.releaseMs
+        : []
+    })
+    return Math.max(invokedAt, ...cancellations)
   }
 
   /** Whether a `wait` ended before the request had reached the server, or too soon after that. */
