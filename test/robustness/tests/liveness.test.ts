@@ -52,3 +52,17 @@ test('only its own lease excuses a slow try', () => {
   expect(check(createTry(100))).toEqual([])
   expect(check(createTry(101))).toEqual(['a failed with UNAVAILABLE without a fault'])
 })
+
+test("a call's time counts from the cancellation of an earlier call of its client for that lock", () => {
+  const createCalls = ({ process = 'a', name = 'n', code = 'Error', failedAt = 680 }) =>
+    createHistory()
+      .at(590, process, { kind: 'invoked', hold: 'earlier', name, waits: true })
+      .at(600, 'a', { kind: 'invoked', hold: 'a', name: 'n', waits: true })
+      .at(failedAt, process, { kind: 'acquire-failed', hold: 'earlier', code })
+      .at(730, 'a', { kind: 'acquire-failed', hold: 'a', code: 'UNAVAILABLE' })
+  expect(check(createCalls({}), { requestMs: 40 })).toEqual([])
+  for (const change of [{ process: 'b' }, { name: 'm' }, { code: 'LOCK_BUSY' }, { failedAt: 670 }])
+    expect(check(createCalls(change), { requestMs: 40 })).toEqual([
+      'a failed with UNAVAILABLE without a fault',
+    ])
+})
