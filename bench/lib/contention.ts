@@ -12,10 +12,13 @@ import { MACHINE, isAvailable, withServers } from './servers.ts'
 const PROCESSES = 3
 const CALLERS_PER_PROCESS = 4
 const HOLDS_MS = [0, 5, 20]
-/** The windows that Redisson runs before the first round. A JVM reaches its full speed slowly. */
-const JVM_WARM_UPS = 12
+/**
+ * The windows that each lock runs before the first round. V8 and a JVM both take tens of thousands
+ * of locks to reach their full speed.
+ */
+const WARM_UPS = 12
 
-/** The locks that holdfast is compared with. Each one adds half a minute to a run. */
+/** The locks that holdfast is compared with. Each one adds a minute to a run. */
 export const RIVALS: Partial<Record<Group, readonly string[]>> = {
   redis: ['redis-semaphore', 'redlock 5', SYNCGUARD, REDISSON],
   etcd: ['etcd3', GO_MUTEX],
@@ -52,7 +55,7 @@ export function measureContention(
       workers.set(name, await start(name, isJvm ? 1 : PROCESSES))
       // Separate names come first, because a process that starves would not warm up.
       if (!isJvm) await bounded(callAll(name, 'names', { ms: windowMs / 4 }))
-      for (let left = isJvm ? JVM_WARM_UPS : 1; left > 0; left -= 1) {
+      for (let left = WARM_UPS; left > 0; left -= 1) {
         const { rate } = await bounded(measure(name, 0, windowMs))
         console.error(`${group}, contention: warming up ${name}, ${rate} locks/s`)
       }

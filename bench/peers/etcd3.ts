@@ -4,7 +4,7 @@ import type { Adapter } from './shared/faults.ts'
 import { NAME, TTL_MS, fenceOnServer } from './shared/faults.ts'
 import { peers } from './shared/packages.ts'
 import type { ClientOptions, LockClient, RecoveryAdapter } from './shared/recovery.ts'
-import { getPorts } from './shared/recovery.ts'
+import { TUNED_TIMEOUT_MS, getKey, getPorts } from './shared/recovery.ts'
 import type { Open } from './shared/speed.ts'
 import { pollUntilAcquired } from './shared/speed.ts'
 
@@ -40,9 +40,9 @@ interface Package {
 
 const load = (): Package => peers('etcd3') as Package
 
-function connect(ports: readonly number[]): Etcd3Client {
+function connect(ports: readonly number[], options: object = {}): Etcd3Client {
   const { Etcd3 } = load()
-  return new Etcd3({ hosts: ports.map((port) => `http://127.0.0.1:${port}`) })
+  return new Etcd3({ hosts: ports.map((port) => `http://127.0.0.1:${port}`), ...options })
 }
 
 // Speed and service
@@ -72,16 +72,28 @@ export const createContestant: Open = ({ ports }) => {
 /** etcd3 has no blocking lock, so the caller retries. Each attempt costs three writes. */
 const ETCD3_RETRY_MS = 200
 
-async function openClient({ url, workload, signal, onWait }: ClientOptions): Promise<LockClient> {
+/** A deadline ends a call, but only a keepalive ping makes gRPC replace a silent connection. */
+const TUNED_OPTIONS = {
+  defaultCallOptions: ({ isStream }: { isStream: boolean }) =>
+    isStream ? {} : { deadline: Date.now() + TUNED_TIMEOUT_MS },
+  grpcOptions: {
+    // By default, etcd closes a connection that sends pings less than 5 s apart.
+    'grpc.keepalive_time_ms': 5000,
+    'grpc.keepalive_timeout_ms': TUNED_TIMEOUT_MS,
+  },
+}
+
+async function openClient(options: ClientOptions): Promise<LockClient> {
+  const { url, workload, signal, onWait, isTuned } = options
   const { EtcdLockFailedError } = load()
-  const client = connect(getPorts(url))
+  const client = connect(getPorts(url), isTuned ? TUNED_OPTIONS : {})
   if (workload.kind === 'election') return createEtcd3Candidate(client, signal)
   return {
     async run(name, work) {
       onWait()
       for (;;) {
         try {
-          return await client.lock(name).do(work)
+          return await client.lock(getKey(name, options)).do(work)
         } catch (error) {
           if (!(error instanceof EtcdLockFailedError)) throw error
         }

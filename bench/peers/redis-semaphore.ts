@@ -4,7 +4,7 @@ import type { Adapter } from './shared/faults.ts'
 import { NAME, TTL_MS, connectRedis } from './shared/faults.ts'
 import { peers } from './shared/packages.ts'
 import type { ClientOptions, LockClient, RecoveryAdapter } from './shared/recovery.ts'
-import { connectIoredis } from './shared/recovery.ts'
+import { connectIoredis, getKey } from './shared/recovery.ts'
 import type { Contestant } from './shared/speed.ts'
 
 interface Lock {
@@ -52,12 +52,13 @@ export function createContestant(client: unknown, close: () => unknown): Contest
 
 // Recovery
 
-async function openClient({ url, workload, signal, onWait }: ClientOptions): Promise<LockClient> {
+async function openClient(options: ClientOptions): Promise<LockClient> {
+  const { workload, signal, onWait } = options
   const { Mutex, Semaphore } = load()
-  const client = connectIoredis(await import('ioredis'), url)
+  const client = connectIoredis(await import('ioredis'), options)
   return {
     async run(name, work) {
-      const key = getHashTag(name)
+      const key = getKey(getHashTag(name), options)
       const lock =
         workload.kind === 'mutex'
           ? new Mutex(client, key)

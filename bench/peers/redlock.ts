@@ -5,7 +5,7 @@ import type { Adapter, Location } from './shared/faults.ts'
 import { NAME, TTL_MS, connectRedis, holdInCallback } from './shared/faults.ts'
 import { peers } from './shared/packages.ts'
 import type { ClientOptions, LockClient, RecoveryAdapter } from './shared/recovery.ts'
-import { connectIoredis } from './shared/recovery.ts'
+import { connectIoredis, getKey } from './shared/recovery.ts'
 import type { Contestant } from './shared/speed.ts'
 import { TTL_MS as SPEED_TTL_MS, callUntilAcquired } from './shared/speed.ts'
 
@@ -52,17 +52,19 @@ export function createContestant(client: unknown, close: () => unknown): Contest
 /** redlock has no default TTL. This is the one in the examples of its README. */
 const RECOVERY_TTL_MS = 5000
 
-async function openClient({ url, signal, onWait }: ClientOptions): Promise<LockClient> {
+async function openClient(options: ClientOptions): Promise<LockClient> {
+  const { signal, onWait } = options
   const { default: Redlock, ExecutionError } = load('redlock')
-  const redlock = new Redlock([connectIoredis(peers('ioredis5') as typeof IORedis, url)])
+  const redlock = new Redlock([connectIoredis(peers('ioredis5') as typeof IORedis, options)])
   return {
     async run(name, work) {
       onWait()
+      const key = getKey(getHashTag(name), options)
       const call = { hasStarted: false }
       const startWork = (): Promise<void> => ((call.hasStarted = true), work())
       while (!call.hasStarted) {
         signal.throwIfAborted()
-        await redlock.using([getHashTag(name)], RECOVERY_TTL_MS, startWork).catch((error) => {
+        await redlock.using([key], RECOVERY_TTL_MS, startWork).catch((error) => {
           if (call.hasStarted || !(error instanceof ExecutionError)) throw error
         })
       }

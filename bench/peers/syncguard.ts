@@ -4,7 +4,7 @@ import type { Adapter, Held } from './shared/faults.ts'
 import { NAME, TTL_MS, connectRedis, formatHosts } from './shared/faults.ts'
 import { peers } from './shared/packages.ts'
 import type { ClientOptions, LockClient, RecoveryAdapter } from './shared/recovery.ts'
-import { connectIoredis } from './shared/recovery.ts'
+import { connectIoredis, getKey } from './shared/recovery.ts'
 import type { Contestant } from './shared/speed.ts'
 import { callUntilAcquired } from './shared/speed.ts'
 
@@ -62,12 +62,14 @@ export async function createContestant(
 
 // Recovery
 
-async function openClient({ url, signal, onWait }: ClientOptions): Promise<LockClient> {
+async function openClient(options: ClientOptions): Promise<LockClient> {
+  const { signal, onWait } = options
   const { createLock } = load('redis')
   // syncguard supports only version 5 of ioredis.
-  const lock = createLock(connectIoredis(peers('ioredis5') as typeof IORedis, url))
+  const lock = createLock(connectIoredis(peers('ioredis5') as typeof IORedis, options))
   return {
-    async run(key, work) {
+    async run(name, work) {
+      const key = getKey(name, options)
       onWait()
       for (;;) {
         try {

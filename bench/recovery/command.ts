@@ -54,6 +54,9 @@ const RESULTS = new URL('../results/recovery.json', import.meta.url)
 /** Steps of this fraction spread any number of items evenly over a circle. */
 const GOLDEN_RATIO_FRACTION = (Math.sqrt(5) - 1) / 2
 
+/** The events in which a tuned driver can make a difference: for better, or for worse. */
+const TUNED_EVENTS = new Set(['drop', 'pause', 'slow', 'failover', 'failover-dns', 'machine-lost'])
+
 const CELLS: readonly Cell[] = Object.entries(BACKENDS).flatMap(([backend, { events }]) =>
   Object.entries(events).map(([event, scenario]) => ({ backend, event, scenario })),
 )
@@ -223,11 +226,13 @@ function getPeers(backend: string, versions: PeerVersions): Peer[] {
   return BACKENDS[backend]!.peers?.filter((peer) => versions.has(peer)) ?? []
 }
 
-function getLibraries({ backend, scenario }: Cell, versions: PeerVersions): Library[] {
+function getLibraries({ backend, event, scenario }: Cell, versions: PeerVersions): Library[] {
   const own: Library[] = scenario.variant ? ['holdfast', scenario.variant] : ['holdfast']
   const isSupported = (peer: Peer): boolean =>
     LIBRARIES[peer].defaultTtlMs[scenario.workload.kind] !== undefined
-  return [...own, ...getPeers(backend, versions).filter(isSupported)]
+  const peers = getPeers(backend, versions).filter(isSupported)
+  const tuned = TUNED_EVENTS.has(event) ? peers.map((peer) => `tuned ${peer}` as const) : []
+  return [...own, ...peers, ...tuned]
 }
 
 function getTitle(backend: string): string {

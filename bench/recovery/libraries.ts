@@ -1,4 +1,4 @@
-/** The lock libraries that a replica can use. Each runs with its own default settings. */
+/** The lock libraries that a replica can use. Each has its default settings, unless it is tuned. */
 import { subscribe } from 'node:diagnostics_channel'
 import type { RedisLike } from '../../src/backends/redis/index.ts'
 import { DEFAULT_TTL_MS } from '../../src/contract.ts'
@@ -11,7 +11,7 @@ import * as syncguard from '../peers/syncguard.ts'
 
 export type Peer = 'redlock' | 'redis-semaphore' | 'syncguard' | 'etcd3'
 export type Variant = 'holdfast with replicas=1' | 'holdfast with node-redis'
-export type Library = 'holdfast' | Variant | Peer
+export type Library = 'holdfast' | Variant | Peer | `tuned ${Peer}`
 
 async function openHoldfast(
   { url, workload, signal, onWait }: ClientOptions,
@@ -68,6 +68,10 @@ const HOLDFAST_TTL_MS = {
   election: DEFAULT_TTL_MS,
 }
 
+function tune(peer: RecoveryAdapter): RecoveryAdapter {
+  return { ...peer, open: (options) => peer.open({ ...options, isTuned: true }) }
+}
+
 export const LIBRARIES: Record<Library, RecoveryAdapter> = {
   holdfast: { open: openHoldfast, defaultTtlMs: HOLDFAST_TTL_MS },
   'holdfast with replicas=1': { open: openReplicatedHoldfast, defaultTtlMs: HOLDFAST_TTL_MS },
@@ -76,4 +80,8 @@ export const LIBRARIES: Record<Library, RecoveryAdapter> = {
   'redis-semaphore': redisSemaphore.recovery,
   syncguard: syncguard.recovery,
   etcd3: etcd3.recovery,
+  'tuned redlock': tune(redlock.recovery),
+  'tuned redis-semaphore': tune(redisSemaphore.recovery),
+  'tuned syncguard': tune(syncguard.recovery),
+  'tuned etcd3': tune(etcd3.recovery),
 }

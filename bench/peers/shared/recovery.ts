@@ -1,4 +1,4 @@
-/** What the recovery benchmark needs from a lock. Each library runs with its default settings. */
+/** What the recovery benchmark needs from a lock. */
 import type * as IORedis from 'ioredis'
 import type { Workload } from '../../recovery/workload.ts'
 
@@ -22,6 +22,17 @@ export interface ClientOptions {
   readonly signal: AbortSignal
   /** Called when a caller starts to wait. */
   readonly onWait: () => void
+  /** Whether the driver gets its options for dead connections. Otherwise it has its defaults. */
+  readonly isTuned?: boolean
+}
+
+/** How long a tuned driver waits for a reply. */
+export const TUNED_TIMEOUT_MS = 1000
+
+const TUNED_IOREDIS: IORedis.RedisOptions = {
+  socketTimeout: TUNED_TIMEOUT_MS,
+  // 2 means to reconnect, and to send the rejected command again.
+  reconnectOnError: ({ message }) => message.includes('READONLY') && 2,
 }
 
 export interface RecoveryAdapter {
@@ -35,15 +46,22 @@ export interface RecoveryAdapter {
 
 export function connectIoredis(
   { Cluster, Redis }: Pick<typeof IORedis, 'Cluster' | 'Redis'>,
-  url: string,
+  { url, isTuned }: ClientOptions,
 ): unknown {
   const nodes = getPorts(url).map((port) => ({ host: '127.0.0.1', port }))
+  const redisOptions = isTuned ? TUNED_IOREDIS : {}
+  const server = url.startsWith('redis+sentinel:') ? { sentinels: nodes, name: 'main' } : nodes[0]!
   const client = url.startsWith('redis+cluster:')
-    ? new Cluster(nodes)
-    : new Redis(url.startsWith('redis+sentinel:') ? { sentinels: nodes, name: 'main' } : nodes[0]!)
+    ? new Cluster(nodes, { redisOptions })
+    : new Redis({ ...server, ...redisOptions })
   // The client reconnects by itself, and errors that matter reject a call.
   client.on('error', () => {})
   return client
+}
+
+/** Separates the locks of a tuned service from those of the same library with its defaults. */
+export function getKey(name: string, { isTuned }: ClientOptions): string {
+  return isTuned ? `tuned:${name}` : name
 }
 
 export function getPorts(url: string): number[] {
