@@ -29,7 +29,7 @@ export interface ClientOptions {
 /** How long a tuned driver waits for a reply. */
 export const TUNED_TIMEOUT_MS = 1000
 
-const TUNED_IOREDIS: IORedis.RedisOptions = {
+const TUNED_IOREDIS: Pick<IORedis.RedisOptions, 'socketTimeout' | 'reconnectOnError'> = {
   socketTimeout: TUNED_TIMEOUT_MS,
   // 2 means to reconnect, and to send the rejected command again.
   reconnectOnError: ({ message }) => message.includes('READONLY') && 2,
