@@ -17,13 +17,28 @@ const OVERVIEW_EVENTS = {
   kill: 'the primary crashes and is replaced',
   'machine-lost': "the primary's machine is lost",
 }
-const OVERVIEW_COLUMNS = [
+
+interface OverviewColumn {
+  readonly title: string
+  readonly backend: string
+  readonly library: string
+}
+
+const OVERVIEW_COLUMNS: readonly OverviewColumn[] = [
   { title: 'holdfast on Redis', backend: 'redis', library: 'holdfast' },
   { title: 'holdfast on PostgreSQL', backend: 'postgres', library: 'holdfast' },
   { title: 'holdfast on etcd', backend: 'etcd', library: 'holdfast' },
   { title: 'redlock', backend: 'redis', library: 'redlock' },
   { title: 'redis-semaphore', backend: 'redis', library: 'redis-semaphore' },
   { title: 'syncguard', backend: 'redis', library: 'syncguard' },
+]
+const TUNED_COLUMNS: readonly OverviewColumn[] = [
+  { title: 'holdfast on Redis', backend: 'redis', library: 'holdfast' },
+  { title: 'redlock', backend: 'redis', library: 'tuned redlock' },
+  { title: 'redis-semaphore', backend: 'redis', library: 'tuned redis-semaphore' },
+  { title: 'syncguard', backend: 'redis', library: 'tuned syncguard' },
+  { title: 'holdfast on etcd', backend: 'etcd', library: 'holdfast' },
+  { title: 'etcd3', backend: 'etcd', library: 'tuned etcd3' },
 ]
 
 interface Stall {
@@ -127,28 +142,52 @@ export function mergeRows(
   )
 }
 
-/** Formats a section with one table for each backend. */
+/** Formats a section for each backend. Peers with a tuned driver get a table of their own. */
 export function formatTables(rows: readonly Row[], getTitle: (backend: string) => string): string {
   const backends = [...new Set(rows.map(({ backend }) => backend))]
   const sections = backends.map((backend) => {
     const own = rows.filter((row) => row.backend === backend)
+    const withDefaults = filterOutcomes(own, (outcome) => !isTuned(outcome))
+    const tuned = filterOutcomes(
+      own.filter(({ outcomes }) => outcomes.some(isTuned)),
+      (outcome) => isTuned(outcome) || outcome.library === 'holdfast',
+    )
+    const tables = [withDefaults, tuned].filter(({ length }) => length > 0).map(formatTable)
     const notes = [formatConditions(own), ...formatErrors(own)].join('\n')
-    return `### ${getTitle(backend)}\n\n${formatTable(own)}\n\n${notes}`
+    return [`### ${getTitle(backend)}`, ...tables, notes].join('\n\n')
   })
   return sections.join('\n\n')
 }
 
-/** Formats one table with the stalls after the most common events. */
+function isTuned({ library }: Outcome): boolean {
+  return library.startsWith('tuned ')
+}
+
+function filterOutcomes(rows: readonly Row[], isKept: (outcome: Outcome) => boolean): Row[] {
+  return rows.map((row) => ({ ...row, outcomes: row.outcomes.filter(isKept) }))
+}
+
+/** Formats the stalls after the most common events: with default drivers, and with tuned ones. */
 export function formatOverview(rows: readonly Row[]): string {
-  const lines = Object.entries(OVERVIEW_EVENTS).map(([event, description]) => {
-    const cells = OVERVIEW_COLUMNS.map(({ backend, library }) => {
-      const row = rows.find((each) => each.backend === backend && each.event === event)
+  const tunedRows = rows.filter(({ outcomes }) => outcomes.some(isTuned))
+  return [
+    formatOverviewTable(rows, OVERVIEW_COLUMNS),
+    'With a timeout of 1 s in the drivers of the other libraries:',
+    formatOverviewTable(tunedRows, TUNED_COLUMNS),
+  ].join('\n\n')
+}
+
+function formatOverviewTable(rows: readonly Row[], columns: readonly OverviewColumn[]): string {
+  const lines = Object.entries(OVERVIEW_EVENTS).flatMap(([event, description]) => {
+    const measured = rows.filter((row) => row.event === event)
+    const cells = columns.map(({ backend, library }) => {
+      const row = measured.find((each) => each.backend === backend)
       const outcome = row?.outcomes.find((each) => each.library === library)
       return outcome ? formatStall(outcome) : 'not measured'
     })
-    return formatRow([description, ...cells])
+    return measured.length > 0 ? formatRow([description, ...cells]) : []
   })
-  return [formatHead(OVERVIEW_COLUMNS.map(({ title }) => title)), ...lines].join('\n')
+  return [formatHead(columns.map(({ title }) => title)), ...lines].join('\n')
 }
 
 /** Formats one round for the progress output. */

@@ -1,4 +1,4 @@
-/** The README's table shows the published results. */
+/** The README's table, and its translation, show the published results. */
 import { expect, test } from 'vitest'
 import type { ContentionResult } from '../../bench/lib/contention-result.ts'
 import { getMedians } from '../../bench/lib/contention-result.ts'
@@ -6,53 +6,54 @@ import { formatNumber } from '../../bench/lib/page.ts'
 import type { Row } from '../../bench/recovery/results.ts'
 import { readPage } from '../../tools/docs/pages.ts'
 
-const readme = readPage('README.md').replaceAll('&nbsp;', ' ')
 const contention = JSON.parse(readPage('bench/results/contention.json')) as ContentionResult[]
 const recovery = JSON.parse(readPage('bench/results/recovery.json')) as Row[]
 
-function formatSpeedRow(
-  holdMs: number,
-  format: (medians: ReturnType<typeof getMedians>) => string,
-): string {
-  const formatLock = (server: string, lock: string): string => {
-    const { holds } = contention.find(({ group }) => group === server)!
+/** The rows of the table, with each lock's name in the two benchmarks. */
+const LOCKS = [
+  { server: 'redis', inContention: 'redis:', inRecovery: 'holdfast' },
+  { server: 'redis', inContention: 'redis-semaphore', inRecovery: 'redis-semaphore' },
+  { server: 'redis', inContention: 'redlock 5', inRecovery: 'redlock' },
+  { server: 'redis', inContention: 'syncguard', inRecovery: 'syncguard' },
+  { server: 'etcd', inContention: 'etcd:', inRecovery: 'holdfast' },
+  { server: 'etcd', inContention: 'etcd3', inRecovery: 'etcd3' },
+  { server: 'postgres', inContention: 'postgres:', inRecovery: 'holdfast' },
+  { server: 'postgres', inContention: '`pg_advisory_lock`' },
+  { server: 'postgres', inContention: 'syncguard' },
+]
+
+function formatSpeed(server: string, lock: string): string[] {
+  const { holds, windowMs } = contention.find(({ group }) => group === server)!
+  const getFigures = (holdMs: number) => {
     const { libraries } = holds.find((hold) => hold.holdMs === holdMs)!
-    return format(getMedians(libraries.find(({ name }) => name.includes(lock))!.rounds))
+    return getMedians(libraries.find(({ name }) => name === lock)!.rounds)
   }
-  const cells = [
-    `Redis: ${formatLock('redis', 'redis:')}<br>Postgres: ${formatLock('postgres', 'postgres:')}`,
-    formatLock('postgres', 'pg_advisory_lock'),
-    `Redis: ${formatLock('redis', 'syncguard')}<br>Postgres: ${formatLock('postgres', 'syncguard')}`,
-    formatLock('redis', 'redis-semaphore'),
-    formatLock('redis', 'redlock 5'),
-  ]
-  return `| ${cells.join(' | ')} |`
+  const formatWait = (waitMs: number): string => {
+    const text = waitMs < 10 ? waitMs.toFixed(1) : formatNumber(Math.round(waitMs))
+    return text === formatNumber(windowMs) ? `${text}+ ms` : `${text} ms`
+  }
+  const { p50Ms, longestMs } = getFigures(5)
+  return [formatNumber(Math.round(getFigures(0).rate)), formatWait(p50Ms), formatWait(longestMs)]
 }
 
-function formatWait(waitMs: number): string {
-  const text = waitMs < 10 ? waitMs.toFixed(1) : formatNumber(Math.round(waitMs))
-  const isWholeRound = text === formatNumber(contention[0]!.windowMs)
-  return isWholeRound ? `${text}+` : text
+function formatStall(server: string, event: string, lock: string | undefined): string {
+  if (lock === undefined) return '–'
+  const { outcomes } = recovery.find((row) => row.backend === server && row.event === event)!
+  // The README claims no advantage that an option of a peer's driver removes.
+  const library = event === 'drop' && lock !== 'holdfast' ? `tuned ${lock}` : lock
+  const { stallMs, hasRecovered } = outcomes.find((each) => each.library === library)!
+  expect(hasRecovered, `${library} recovers from ${event}`).toBe(true)
+  return `${(stallMs / 1000).toFixed(1)} s`
 }
 
-test('the table has the rates of a busy lock', () => {
-  expect(readme).toContain(formatSpeedRow(0, ({ rate }) => formatNumber(rate)))
-})
-
-test('the table has the median and the longest waits', () => {
-  expect(readme).toContain(
-    formatSpeedRow(5, ({ p50Ms, longestMs }) => [p50Ms, longestMs].map(formatWait).join(' / ')),
-  )
-})
-
-test.each(['drop', 'machine-lost'])('the table has the recovery times after %s', (event) => {
-  const { outcomes } = recovery.find((row) => row.backend === 'redis' && row.event === event)!
-  const getSeconds = (name: string): number =>
-    outcomes.find(({ library }) => library === name)!.stallMs / 1000
-  const peers = ['syncguard', 'redis-semaphore', 'redlock'].map(
-    (name) => `over ${Math.floor(getSeconds(name))} s`,
-  )
-  expect(readme).toContain(
-    `| under ${Math.ceil(getSeconds('holdfast'))} s | not measured | ${peers.join(' | ')} |`,
+test.each(['README.md', 'docs/zh/README.md'])('%s has the published figures', (page) => {
+  const lines = readPage(page).replaceAll('&nbsp;', ' ').split('\n')
+  const rows = lines.filter((line) => /^\|.* ms \|/.test(line))
+  expect(rows.map((row) => row.slice(2, -2).split(' | ').slice(1))).toEqual(
+    LOCKS.map(({ server, inContention, inRecovery }) => [
+      ...formatSpeed(server, inContention),
+      formatStall(server, 'waiter-killed', inRecovery),
+      formatStall(server, 'drop', inRecovery),
+    ]),
   )
 })

@@ -96,6 +96,21 @@ test('the table marks long stalls, and leaves the cells of a missing peer empty'
   ])
 })
 
+test('tuned peers get a second table, with holdfast and only the events that they ran', () => {
+  const [peer, tuned] = ['peer', 'tuned peer'].map((library) => createOutcome(200, { library }))
+  const rows = [
+    createRow('crash', createOutcome(100), peer!),
+    createRow('drop', createOutcome(300), peer!, { ...tuned!, stallMs: 400 }),
+  ]
+  expect(formatTables(rows, () => 'Redis').match(/^\| .*/gm)).toEqual([
+    '| event | server unavailable | holdfast (TTL 15 s) | peer (TTL 15 s) |',
+    '| `crash` | 1.0 s | 0.1 s | 0.2 s |',
+    '| `drop` | 1.0 s | 0.3 s | 0.2 s |',
+    '| event | server unavailable | holdfast (TTL 15 s) | tuned peer (TTL 15 s) |',
+    '| `drop` | 1.0 s | 0.3 s | 0.4 s |',
+  ])
+})
+
 test("the stall after a dead holder is marked only if it is long apart from the library's TTL", () => {
   const outcomes = [
     createOutcome(18_000),
