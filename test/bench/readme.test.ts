@@ -9,6 +9,9 @@ import { readPage } from '../../tools/docs/pages.ts'
 const contention = JSON.parse(readPage('bench/results/contention.json')) as ContentionResult[]
 const recovery = JSON.parse(readPage('bench/results/recovery.json')) as Row[]
 
+/** The recovery benchmark reports gaps below this even without an event. */
+const RESOLUTION_MS = 500
+
 /** The rows of the table, with each lock's name in the two benchmarks. */
 const LOCKS = [
   { server: 'redis', inContention: 'redis:', inRecovery: 'holdfast' },
@@ -43,11 +46,14 @@ function formatStall(server: string, event: string, lock: string | undefined): s
   const library = event === 'drop' && lock !== 'holdfast' ? `tuned ${lock}` : lock
   const { stallMs, hasRecovered } = outcomes.find((each) => each.library === library)!
   expect(hasRecovered, `${library} recovers from ${event}`).toBe(true)
-  return `${(stallMs / 1000).toFixed(1)} s`
+  return stallMs < RESOLUTION_MS ? 'none' : `${(stallMs / 1000).toFixed(1)} s`
 }
 
 test.each(['README.md', 'docs/zh/README.md'])('%s has the published figures', (page) => {
-  const lines = readPage(page).replaceAll('&nbsp;', ' ').split('\n')
+  const lines = readPage(page)
+    .replaceAll('&nbsp;', ' ')
+    .replaceAll('| 无 |', '| none |')
+    .split('\n')
   const rows = lines.filter((line) => /^\|.* ms \|/.test(line))
   expect(rows.map((row) => row.slice(2, -2).split(' | ').slice(1))).toEqual(
     LOCKS.map(({ server, inContention, inRecovery }) => [
