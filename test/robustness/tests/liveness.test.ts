@@ -44,6 +44,18 @@ test('a grant is only timed if its call began after the faults', () => {
   expect(check(createGrant(490, 611))).toEqual([])
 })
 
+test('a deduction excuses a short lease only in its own process', () => {
+  const createGrant = (): HistoryBuilder =>
+    createHistory()
+      .at(600, 'a', { kind: 'invoked', hold: 'a', name: 'n', waits: true })
+      .at(600, 'a', { kind: 'granted', ...request, mode: 'exclusive', lifetimeMs: 100, until: 690 })
+  const deductIn = (name: string): Partial<LivenessOptions> => ({
+    getDeductedMs: (process) => (process === name ? 3 : 0),
+  })
+  expect(check(createGrant(), deductIn('a'))).toEqual([])
+  expect(check(createGrant(), deductIn('b'))).toEqual(['a began with 90 ms of its lease, not 93'])
+})
+
 test('only its own lease excuses a slow try', () => {
   const createTry = (tryWithinMs: number): HistoryBuilder =>
     createHistory()

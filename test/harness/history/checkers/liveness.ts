@@ -27,6 +27,8 @@ export interface LivenessOptions {
   readonly connectMs?: number
   /** How much of a lease may have elapsed when its grant reaches user code. Default 0. */
   readonly elapsedMs?: number
+  /** Returns how much the backend may also deduct from a new lease of a process. Default 0. */
+  readonly getDeductedMs?: (process: string) => number
   /** Whether a client may have more commands than its window, so that they queue up in it. */
   readonly hasBacklogs?: boolean
 }
@@ -111,7 +113,7 @@ class LivenessChecker {
     const { granted } = hold
     if (granted?.lifetimeMs === undefined) return
     const lifetimeMs = granted.lifetimeMs * MIN_CLOCK_RATE
-    const leastMs = lifetimeMs - (this.#options.elapsedMs ?? 0)
+    const leastMs = lifetimeMs - this.#getMaxElapsedMs(hold)
     const actualMs = granted.until - granted.at
     if (actualMs < leastMs)
       this.#report(hold, `${hold.id} began with ${actualMs} ms of its lease, not ${leastMs}`)
@@ -158,9 +160,13 @@ class LivenessChecker {
 
   /** Whether a `wait` ended before the request had reached the server, or too soon after that. */
   #wasInBacklog(hold: Hold, failedAt: number): boolean {
-    const { hasBacklogs, elapsedMs = 0 } = this.#options
-    if (!hasBacklogs || !hold.invoked?.waits) return false
-    return failedAt - (this.#findRequest(hold)?.at ?? Infinity) < elapsedMs
+    if (!this.#options.hasBacklogs || !hold.invoked?.waits) return false
+    return failedAt - (this.#findRequest(hold)?.at ?? Infinity) < this.#getMaxElapsedMs(hold)
+  }
+
+  #getMaxElapsedMs({ process }: Hold): number {
+    const { elapsedMs = 0, getDeductedMs } = this.#options
+    return elapsedMs + (getDeductedMs?.(process) ?? 0)
   }
 
   #findRequest({ id }: Hold): Event | undefined {
