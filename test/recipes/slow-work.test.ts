@@ -347,7 +347,9 @@ describe('an OAuth refresh on a server that takes 90 seconds', () => {
     database.exec(`CREATE TABLE logins (id, access, refresh);
       INSERT INTO logins VALUES ('ada', 'old', 'first')`)
     async function query(text: string, values: string[]) {
-      const rows = database.prepare(text.replaceAll('$', '?')).all(...values)
+      // SQLite takes `$1` for a name.
+      const parameters = Object.fromEntries(values.map((value, index) => [`$${index + 1}`, value]))
+      const rows = database.prepare(text).all(parameters)
       return { rows, rowCount: database.prepare('SELECT changes() AS count').get()!['count'] }
     }
     const [a, b] = await service.startTwo<'readLogin' | 'refreshLogin'>(
