@@ -260,7 +260,7 @@ describe('TLS', () => {
 
   test('a certificate that has expired is an error that says so', async () => {
     mkdirSync(file('old'))
-    await createCertificates(file('old'), undefined, -1)
+    await createCertificates(file('old'), undefined, 0)
     const port = await freePort()
     const expired = closeAfterTest(await RedisServer.start(...tlsArgs(port, 'old')))
     const text = /^INVALID_CONFIG redis: the server's certificate has expired/

@@ -2,6 +2,7 @@
 import { execFile } from 'node:child_process'
 import { writeFileSync } from 'node:fs'
 import { join } from 'node:path'
+import { setTimeout as sleep } from 'node:timers/promises'
 import { promisify } from 'node:util'
 
 /**
@@ -9,7 +10,7 @@ import { promisify } from 'node:util'
  * tests would lose their leases.
  *
  * @param directory - Receives `ca.crt`, `server.crt`, `server.key`, `client.crt` and `client.key`.
- * @param days - The validity of both certificates. With `-1`, they expired yesterday.
+ * @param days - The validity of both certificates. With `0`, they have expired on return.
  */
 export async function createCertificates(
   directory: string,
@@ -58,4 +59,6 @@ export async function createCertificates(
     )
     await openssl('x509', '-req', '-in', `${owner}.csr`, ...signed, '-out', `${owner}.crt`)
   }
+  // OpenSSL 3.6 rejects a negative validity, and a certificate is still valid in its last second.
+  if (days === 0) await sleep(1100)
 }
