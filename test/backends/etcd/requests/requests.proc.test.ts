@@ -72,8 +72,9 @@ test.each(ACQUIRE_KINDS)(
   '%s resends its acquire after a lost reply, and leaves no key behind',
   async (_, acquire) => {
     const proxy = await startProxy()
-    const locks = connect(createBackend(proxy.port).backend, LONG_TIMEOUT)
-    // This gives the client an etcd lease, so that its next call is the acquire.
+    const locks = connect(createBackend(proxy.port).backend, { ...LONG_TIMEOUT, ttl: '10m' })
+    // This gives the client an etcd lease, so that its next call is the acquire. After a tenth of
+    // the TTL, it would be a keep-alive.
     await (await acquire(locks)).release()
     const acquiring = acquire(locks)
     proxy.blackhole('down')
