@@ -1,8 +1,9 @@
 /** What the replies to one caller of a name prove to the other callers in the same client. */
-import { expect, test } from 'vitest'
+import { describe, expect, test } from 'vitest'
 import type { Locks } from '../../../src/index.ts'
 import { getQueueName } from '../../../src/util/command.ts'
 import { trackOutcome } from '../../harness/helpers/world.ts'
+import type { SlowServer } from '../slow-server.ts'
 import { createSlowServer } from '../slow-server.ts'
 
 const BUSY = { settled: true, value: undefined }
@@ -31,6 +32,47 @@ test('a slow grant does not show that the lock is busy', async () => {
   trackOutcome(semaphore.acquire({ ttl: 2200, wait: '1m' }))
   await server.time.advance(1300)
   expect(await server.time.runUntilSettled(semaphore.tryAcquire({ wait: '1s' }))).toBeDefined()
+})
+
+describe('a caller whose wait ends while it renews a slow grant', () => {
+  /** The grant arrives after 1.2 s, and the reply to its renewal would take as long again. */
+  async function acquireSlowly(server: SlowServer, meanwhile: () => Promise<void>) {
+    server.getDelayMs = () => 1200
+    const acquiring = server.locks.acquire('a', { ttl: 2200, wait: 1500 })
+    const code = acquiring.catch((error: { code: string }) => error.code)
+    await meanwhile()
+    return server.time.runUntilSettled(code)
+  }
+
+  /** Starts another caller in the same client, which gets its reply at once. */
+  async function join(server: SlowServer, afterMs: number): Promise<void> {
+    await server.time.advance(afterMs)
+    server.getDelayMs = ({ op }) => (op === 'acquire' ? 0 : 1200)
+    trackOutcome(server.locks.acquire('a', { wait: '1m' }))
+    await server.time.advance(1)
+  }
+
+  test('does not take a caller that waits behind it for evidence', async () => {
+    const server = createSlowServer(0)
+    expect(await acquireSlowly(server, () => join(server, 1250))).toBe('UNAVAILABLE')
+  })
+
+  test('keeps the evidence from before its grant', async () => {
+    const server = createSlowServer(0)
+    const lease = await server.time.runUntilSettled(server.peer.acquire('a'))
+    const code = await acquireSlowly(server, async () => {
+      const controller = new AbortController()
+      await server.time.advance(100)
+      server.getDelayMs = () => 0
+      trackOutcome(server.locks.acquire('a', { wait: '1m', signal: controller.signal }))
+      await server.time.advance(100)
+      controller.abort()
+      await server.time.runUntilSettled(lease.release())
+      await server.time.advance(100)
+      server.getDelayMs = () => 1200
+    })
+    expect(code).toBe('LOCK_BUSY')
+  })
 })
 
 test('a short try in the local queue ends with the first answer to an earlier caller', async () => {
