@@ -36,6 +36,16 @@ interface Etcd3Client {
 interface Package {
   readonly Etcd3: new (options: object) => Etcd3Client
   readonly EtcdLockFailedError: new () => Error
+  readonly GRPCDeadlineExceededError: new () => Error
+  readonly isRecoverableError: (error: Error) => boolean
+}
+
+/** The library of retry policies that etcd3 depends on. */
+interface Cockatiel {
+  readonly noop: object
+  readonly ConstantBackoff: new (intervalMs: number) => object
+  readonly handleWhen: (isHandled: (error: Error) => boolean) => object
+  readonly retry: (policy: object, options: { maxAttempts: number; backoff: object }) => object
 }
 
 const load = (): Package => peers('etcd3') as Package
@@ -72,21 +82,35 @@ export const createContestant: Open = ({ ports }) => {
 /** etcd3 has no blocking lock, so the caller retries. Each attempt costs three writes. */
 const ETCD3_RETRY_MS = 200
 
-/** A deadline ends a call, but only a keepalive ping makes gRPC replace a silent connection. */
-const TUNED_OPTIONS = {
-  defaultCallOptions: ({ isStream }: { isStream: boolean }) =>
-    isStream ? {} : { deadline: Date.now() + TUNED_TIMEOUT_MS },
-  grpcOptions: {
-    // By default, etcd closes a connection that sends pings less than 5 s apart.
-    'grpc.keepalive_time_ms': 5000,
-    'grpc.keepalive_timeout_ms': TUNED_TIMEOUT_MS,
-  },
+/** With their deadlines, these retries outlast the keepalive interval. */
+const TUNED_RETRIES = 10
+
+/**
+ * A deadline ends a call, but only a keepalive ping makes gRPC replace a silent connection. By
+ * default, etcd3 does not retry after a deadline, and its circuit breaker rejects a release.
+ */
+function createTunedOptions(): object {
+  const { GRPCDeadlineExceededError, isRecoverableError } = load()
+  const { ConstantBackoff, handleWhen, noop, retry } = peers('cockatiel') as Cockatiel
+  const isTransient = (error: Error): boolean =>
+    isRecoverableError(error) || error instanceof GRPCDeadlineExceededError
+  const retries = { maxAttempts: TUNED_RETRIES, backoff: new ConstantBackoff(ETCD3_RETRY_MS) }
+  return {
+    defaultCallOptions: ({ isStream }: { isStream: boolean }) =>
+      isStream ? {} : { deadline: Date.now() + TUNED_TIMEOUT_MS },
+    grpcOptions: {
+      // By default, etcd closes a connection that sends pings less than 5 s apart.
+      'grpc.keepalive_time_ms': 5000,
+      'grpc.keepalive_timeout_ms': TUNED_TIMEOUT_MS,
+    },
+    faultHandling: { global: retry(handleWhen(isTransient), retries), host: () => noop },
+  }
 }
 
 async function openClient(options: ClientOptions): Promise<LockClient> {
   const { url, workload, signal, onWait, isTuned } = options
   const { EtcdLockFailedError } = load()
-  const client = connect(getPorts(url), isTuned ? TUNED_OPTIONS : {})
+  const client = connect(getPorts(url), isTuned ? createTunedOptions() : {})
   if (workload.kind === 'election') return createEtcd3Candidate(client, signal)
   return {
     async run(name, work) {
