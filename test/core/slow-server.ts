@@ -1,7 +1,7 @@
 /** A backend with a limited throughput in simulated time, for tests of flow control. */
 import { memoryBackend } from '../../src/backends/memory/index.ts'
 import type { InternalLimits } from '../../src/entries/config.ts'
-import type { Backend, Command, CommandResult } from '../../src/contract.ts'
+import type { Backend, BackendEvent, Command, CommandResult } from '../../src/contract.ts'
 import type { Locks } from '../../src/locks.ts'
 import type { SimulatedTime } from '../../src/testing/simulated.ts'
 import { simulatedTime } from '../../src/testing/simulated.ts'
@@ -24,6 +24,8 @@ export interface SlowServer {
   wasResetPartial?: boolean
   /** By default, the server is not sharded. */
   getShard: (name: string) => string | undefined
+  /** Sends an event to `locks`. */
+  emit(event: BackendEvent): void
 }
 
 export function createSlowServer(serviceMs: number, limits: InternalLimits = {}): SlowServer {
@@ -33,6 +35,7 @@ export function createSlowServer(serviceMs: number, limits: InternalLimits = {})
   const view = createBackendView(shared)
   let busyUntil = 0
   let inFlight = 0
+  const listeners: ((event: BackendEvent) => void)[] = []
   const execute = async <C extends Command>(command: C): Promise<CommandResult<C>> => {
     const now = runtime.monotonicMs()
     const delayMs = server.getDelayMs(command)
@@ -53,7 +56,10 @@ export function createSlowServer(serviceMs: number, limits: InternalLimits = {})
       server.wasResetPartial = isPartial
     },
     getShard: (name) => server.getShard(name),
-    subscribe: (listener) => view.subscribe(listener),
+    subscribe(listener) {
+      listeners.push(listener)
+      return view.subscribe(listener)
+    },
     list: (prefixes) => view.list(prefixes),
     diagnose: () => view.diagnose(),
     close: () => view.close(),
@@ -68,6 +74,7 @@ export function createSlowServer(serviceMs: number, limits: InternalLimits = {})
     peakInFlight: 0,
     resetCount: 0,
     getShard: () => undefined,
+    emit: (event) => listeners.forEach((listener) => listener(event)),
   }
   return server
 }

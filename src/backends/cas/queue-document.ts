@@ -64,7 +64,8 @@ export class QueueDocument implements MonitoredDocument {
   readonly #resent: ResentWrites | undefined
   #pending: PendingCommand[] = []
   #isRunning = false
-  #hasAcquireSinceConflict = false
+  /** When the read was sent on which the last rejected write was based. */
+  #conflictReadAt = 0
   #isClosed = false
   /** Whether another round must run, even without a pending command. */
   #isRoundRequested = false
@@ -99,7 +100,6 @@ export class QueueDocument implements MonitoredDocument {
   execute(command: Command): Promise<unknown> {
     return new Promise((resolve, reject) => {
       this.#pending.push({ command, resolve, reject })
-      if (command.op === 'acquire') this.#hasAcquireSinceConflict = true
       // This comes before the round is scheduled, so that the successor's claim can join it.
       if (command.op === 'release') this.#waiters.wakeSuccessor(command.ref.ownerToken)
       // The new command may be urgent.
@@ -162,12 +162,11 @@ export class QueueDocument implements MonitoredDocument {
     options = { isConsistent: false },
   ): Promise<WorkingCopy> {
     const copy = await this.#cache.read(getCommands(batch), options)
-    const { roundTripMs, isSoleWriter } = this.#cache.lastRead
+    const { sentAt, roundTripMs, isSoleWriter } = this.#cache.lastRead
     // If the document is gone, the store has deleted it, and no other client has written it.
     const hasConflict = this.#backoff.conflictCount > 0 && !isSoleWriter && copy.version !== ''
-    // A new caller must not take an earlier conflict for a busy lock, if the lock is free by now.
-    if (hasConflict && (!this.#hasAcquireSinceConflict || copy.table.entryCount > 0))
-      this.#emitContention()
+    // If the lock is free by now, the only evidence is the conflict.
+    if (hasConflict) this.#emitContention(copy.table.entryCount > 0 ? sentAt : this.#conflictReadAt)
     this.#starvation.recordRead(roundTripMs, isSoleWriter ? undefined : copy.base.schedule)
     return copy
   }
@@ -263,7 +262,7 @@ export class QueueDocument implements MonitoredDocument {
       void this.#starvation.requestReservation(earliestMs, batch)
     } else if (mustDefer(commands, copy.base.schedule, nowMs)) {
       this.#backoff.recordDeferral()
-      this.#emitContention()
+      this.#emitContention(this.#cache.lastRead.sentAt)
       return this.#requeue(batch)
     }
     const isFromCache = copy.source === 'cache'
@@ -282,7 +281,7 @@ export class QueueDocument implements MonitoredDocument {
     if (!isWritten) {
       // A stale cache is no sign of contention.
       if (!isFromCache) this.#backoff.recordConflict()
-      this.#hasAcquireSinceConflict = false
+      this.#conflictReadAt = this.#cache.lastRead.sentAt
       this.#isRoundRequested ||= mustReserve
       return this.#requeue(batch)
     }
@@ -322,8 +321,9 @@ export class QueueDocument implements MonitoredDocument {
     if (this.#isClosed) this.close()
   }
 
-  #emitContention(): void {
-    this.#options.emit({ type: 'contention', name: this.name })
+  #emitContention(readAt: number): void {
+    const ageMs = this.#options.runtime.monotonicMs() - readAt
+    this.#options.emit({ type: 'contention', name: this.name, ageMs })
   }
 }
 

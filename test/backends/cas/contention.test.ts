@@ -5,6 +5,7 @@ import { expect, test } from 'vitest'
 import type { Backend } from '../../../src/contract.ts'
 import type { Store } from '../../../src/backends/cas/index.ts'
 import type { Locks } from '../../../src/index.ts'
+import { sleepFor } from '../../../src/runtime/runtime.ts'
 import { trackOutcome } from '../../harness/helpers/world.ts'
 import { connect } from '../../harness/connect.ts'
 import { StoreFixture } from '../../harness/helpers/store-fixture.ts'
@@ -77,6 +78,32 @@ test('a conflict before a call does not make a free lock busy for it', async () 
   const caller = trackOutcome(locks.acquire('a', { wait: 300 }))
   await fixture.time.advance(2000)
   expect(caller.error).toMatchObject({ code: 'UNAVAILABLE' })
+})
+
+test('a late read of a holder that left before a call does not make the lock busy for it', async () => {
+  const fixture = new StoreFixture()
+  const peer = connectLocks(fixture, fixture.createBackend())
+  const lease = await fixture.runUntilSettled(peer.acquire('a'))
+  let hasConflicted = false
+  const backend = fixture.createBackend({}, (store) => ({
+    compareAndSet(write) {
+      hasConflicted = true
+      return withWriteConflicts(fixture, () => false)(store).compareAndSet!(write)
+    },
+    async read(name) {
+      const result = await store.read(name)
+      if (hasConflicted) await sleepFor(fixture.clock, 500)
+      return result
+    },
+  }))
+  const locks = connectLocks(fixture, backend)
+  const earlier = trackOutcome(locks.acquire('a', { wait: 800 }))
+  await fixture.time.advance(200)
+  await fixture.runUntilSettled(lease.release())
+  const later = trackOutcome(locks.acquire('a', { wait: 600 }))
+  await fixture.time.advance(2000)
+  expect(earlier.error).toMatchObject(TIMED_OUT)
+  expect(later.error).toMatchObject({ code: 'UNAVAILABLE' })
 })
 
 test('a document that the store deletes just before a write does not make a free lock busy', async () => {

@@ -88,6 +88,37 @@ test('a short try in the local queue ends with the first answer to an earlier ca
   expect(outcome).toEqual(BUSY)
 })
 
+describe('a late report of contention', () => {
+  /** The server hears of the lock 200 ms before the call, and the report takes 50 ms after it. */
+  async function reportLate(server: SlowServer, call: () => Promise<unknown>) {
+    const earlier = trackOutcome(server.locks.acquire('a', { wait: 400 }))
+    await server.time.advance(200)
+    const later = trackOutcome(call())
+    await server.time.advance(50)
+    const name = getQueueName(server.log[0]!.command)
+    server.emit({ type: 'contention', name, ageMs: 250 })
+    await server.time.advance(2000)
+    return { earlier, later }
+  }
+
+  test('counts only for the callers that were there when its request was sent', async () => {
+    const server = createSlowServer(0)
+    server.getDelayMs = () => 1000
+    const { earlier, later } = await reportLate(server, () =>
+      server.locks.acquire('a', { wait: 400 }),
+    )
+    expect(earlier.error).toMatchObject({ code: 'LOCK_BUSY' })
+    expect(later.error).toMatchObject({ code: 'UNAVAILABLE' })
+  })
+
+  test('does not end a later try in the local queue', async () => {
+    const server = createSlowServer(0, { waiterSlotsPerName: 1 })
+    server.getDelayMs = () => 450
+    const { later } = await reportLate(server, () => server.locks.tryAcquire('a', { wait: 10 }))
+    expect(later).toMatchObject({ value: { name: 'a' } })
+  })
+})
+
 test('a hung shard does not hide that a lock on another shard is busy', async () => {
   const server = createSlowServer(0)
   const { time, locks, peer } = server

@@ -78,8 +78,8 @@ export class Notifications {
   }
 
   /** Tells the client that a command for this name is slow although etcd is responding. */
-  reportContention(name: string): void {
-    this.#listeners.emit({ type: 'contention', name })
+  reportContention(name: string, ageMs: number): void {
+    this.#listeners.emit({ type: 'contention', name, ageMs })
   }
 
   /**
