@@ -25,6 +25,7 @@
 import type { Backend, ConnectionActivity } from '../../contract.ts'
 import type { TimeoutInstant } from '../../runtime/instant.ts'
 import { addMs, DISTANT_PAST, latest, msBetween, NEVER } from '../../runtime/instant.ts'
+import { isTry } from '../../util/command.ts'
 import type { CallRecord, ProgressTracker } from './progress-tracker.ts'
 import { isOvertaken, MIN_SILENCE_MS } from './progress-tracker.ts'
 
@@ -34,7 +35,8 @@ const RESET_FRACTION = 1 / 4
 const NEW_CONNECTION_RESET_FRACTION = 0.9
 /**
  * A resend after this share of a command's time is the last one. If all copies take equally long to
- * fail, the caller then gets the error of the last copy, which says more than a timeout.
+ * fail, the caller then gets the error of the last copy, which says more than a timeout. A try uses all
+ * of its time, because it has no second attempt, and an election may end at any moment.
  */
 const LAST_RESEND_FRACTION = 1 / 3
 /** A backend's silence may be this much shorter than a command's, which was issued a bit earlier. */
@@ -68,7 +70,8 @@ export function getNextResendAt(
   withinMs: number,
   now: TimeoutInstant,
 ): TimeoutInstant {
-  const isLast = msBetween(call.submittedAt, now) >= withinMs * LAST_RESEND_FRACTION
+  const fraction = call.command && isTry(call.command) ? 1 : LAST_RESEND_FRACTION
+  const isLast = msBetween(call.submittedAt, now) >= withinMs * fraction
   return isLast ? NEVER : addMs(now, MIN_SILENCE_MS)
 }
 

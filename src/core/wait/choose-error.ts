@@ -32,7 +32,7 @@ export interface OutageSummary {
   /** The last error, or `undefined` if the commands only timed out. */
   readonly cause: unknown
   /** See `Dispatcher.timeoutDetail`. */
-  readonly timeoutDetail?: string
+  readonly timeoutDetail?: string | undefined
   readonly durationMs: number
   /** How long a command may go without progress. */
   readonly requestTimeoutMs: number

@@ -33,7 +33,12 @@ function setUp(failAfterMs: readonly number[]) {
   return { time, locks, lostCopies, expectNoHolderAfterLateCopies }
 }
 
-test.for([{ failAfterMs: [1250, 800] }, { failAfterMs: [1, 1250, 2000] }])(
+test.for([
+  { failAfterMs: [1250, 800] },
+  { failAfterMs: [1, 1250, 2000] },
+  { failAfterMs: [1750, 500] },
+  { failAfterMs: [1400, 600, 2400] },
+])(
   'tryAcquire outlasts an election that drops its copies after $failAfterMs ms',
   async ({ failAfterMs }) => {
     const { time, locks, expectNoHolderAfterLateCopies } = setUp(failAfterMs)
