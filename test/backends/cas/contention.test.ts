@@ -143,6 +143,35 @@ test.each([300, 600])(
   },
 )
 
+test('a lock is not reserved for a client that was starving, but has written since', async () => {
+  const fixture = new StoreFixture()
+  const peer = connectLocks(fixture, fixture.createBackend({ latencyMs: 5 }))
+  await fixture.runUntilSettled(peer.run('a', () => {}))
+  // One slow read makes the client send a marker. Its write fails, and its next read is fast.
+  let isSlow = true
+  const backend = fixture.createBackend({ latencyMs: 1 }, (store) => ({
+    async read(name) {
+      if (isSlow) await sleepFor(fixture.clock, 200)
+      return store.read(name)
+    },
+    async compareAndSet(write) {
+      if (write.name.startsWith('starving:') || !isSlow) return store.compareAndSet(write)
+      isSlow = false
+      return false
+    },
+  }))
+  const locks = connectLocks(fixture, backend)
+  await fixture.runUntilSettled(locks.run('a', () => {}))
+  expect(fixture.documents.byName.has('starving:lock:a')).toBe(true)
+  const markerEndsAt = fixture.time.now + 4000
+  while (fixture.time.now < markerEndsAt) {
+    const startedAt = fixture.time.now
+    await fixture.runUntilSettled(locks.run('a', { wait: 50 }, () => {}))
+    expect(fixture.time.now - startedAt).toBeLessThan(50)
+    await fixture.time.advance(100)
+  }
+})
+
 test('endless write conflicts fail an acquire after a minute, and a tryAcquire within seconds', async () => {
   const fixture = new StoreFixture()
   await fixture.runUntilSettled(connectLocks(fixture, fixture.createBackend()).run('a', () => {}))
