@@ -75,6 +75,25 @@ describe('a caller whose wait ends while it renews a slow grant', () => {
   })
 })
 
+test.each([
+  { when: 'after', ageMs: 100, code: 'LOCK_BUSY' },
+  { when: 'before', ageMs: 500, code: 'UNAVAILABLE' },
+])(
+  'a caller whose slow grant has expired gets $code for contention $when its next request',
+  async ({ ageMs, code }) => {
+    const server = createSlowServer(0)
+    // The grant arrives after 0.6 s, and has expired when its renewal is confirmed, after 1.7 s.
+    const delaysMs = [600, 1100]
+    server.getDelayMs = () => delaysMs.shift() ?? 2000
+    const caller = trackOutcome(server.locks.acquire('a', { ttl: 1000, wait: 2500 }))
+    await server.time.advance(2000)
+    expect(server.log.filter(({ command }) => command.op === 'acquire')).toHaveLength(2)
+    server.emit({ type: 'contention', name: getQueueName(server.log[0]!.command), ageMs })
+    await server.time.advance(1000)
+    expect(caller.error).toMatchObject({ code })
+  },
+)
+
 test('a short try in the local queue ends with the first answer to an earlier caller', async () => {
   const server = createSlowServer(0)
   const { time, locks, peer } = server
