@@ -24,7 +24,8 @@ export type KnobVariables = ReadonlyMap<string, Record<string, number> | undefin
  * These thresholds are no knobs:
  *
  * - A plan sets the dispatcher's window and the waiter slots itself. See load.ts.
- * - A smaller `MAX_RELEASES`, `KEPT_OUTCOME_COUNT` or `MAX_LISTED_WAITERS` would change a promise.
+ * - A smaller `MAX_RELEASES`, `KEPT_OUTCOME_COUNT`, `MAX_LISTED_WAITERS` or
+ *   `MAX_UNCONFIRMED_VERSIONS` would change a promise.
  * - Only stores that are not simulated use `list-unexpired.ts`.
  */
 export const COUNT_KNOBS: KnobTable = {

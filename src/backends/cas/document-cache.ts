@@ -31,6 +31,8 @@ const MAX_CLOCK_TOLERANCE_MS = 1000
 const MAX_CLOCK_TOLERANCE_FRACTION = 1 / 10
 /** A read is late if it takes this much longer than the previous one. */
 const MAX_READ_DELAY_MS = CAS_CLAIM_TIMEOUT_MS / 4
+/** A client recognizes this many of its unconfirmed writes. An older one counts as a rival's. */
+const MAX_UNCONFIRMED_VERSIONS = 8
 
 /** What the last read has shown about the store and its other clients. */
 interface LastRead {
@@ -66,6 +68,8 @@ export class DocumentCache {
   #stored = EMPTY_QUEUE
   /** The version of that document, which is `''` if it does not exist. */
   #version = 'never read'
+  /** The versions of the writes since the last confirmed one. One of them may have been applied. */
+  #unconfirmedVersions: readonly string[] = []
   #lastRead = NEVER_READ
   /**
    * Whether the document must be read before the next write, because the cache may be stale: a
@@ -138,7 +142,7 @@ export class DocumentCache {
       roundTripMs,
       storeTimeMs: nowMs,
       isLate: roundTripMs > this.#lastRead.roundTripMs + MAX_READ_DELAY_MS,
-      isSoleWriter: version === this.#version,
+      isSoleWriter: version === this.#version || this.#unconfirmedVersions.includes(version),
     }
     if (commands.some(isRelease)) this.#wasLastHoldContended = !this.#lastRead.isSoleWriter
     const description = `${store.kind}: the document for '${this.#name}'`
@@ -246,7 +250,12 @@ export class DocumentCache {
       deadlineAt: copy.source === 'cache' ? copy.now.monotonicMs + copy.toleranceMs : undefined,
     }
     this.#isSuspect = true
+    this.#unconfirmedVersions = [version, ...this.#unconfirmedVersions].slice(
+      0,
+      MAX_UNCONFIRMED_VERSIONS,
+    )
     if (!(await requests.track(store.compareAndSet(request)))) return false
+    this.#unconfirmedVersions = []
     this.#isSuspect = false
     this.#stored = stored
     this.#version = version

@@ -4,6 +4,8 @@
 import { expect, test } from 'vitest'
 import type { Backend } from '../../../src/contract.ts'
 import type { Store } from '../../../src/backends/cas/index.ts'
+import { InterruptedBatchError } from '../../../src/backends/cas/interrupted-batch-error.ts'
+import { BackendError } from '../../../src/errors.ts'
 import type { Locks } from '../../../src/index.ts'
 import { sleepFor } from '../../../src/runtime/runtime.ts'
 import { trackOutcome } from '../../harness/helpers/world.ts'
@@ -122,6 +124,28 @@ test('a document that the store deletes just before a write does not make a free
   await fixture.time.advance(2000)
   expect(caller.error).toMatchObject({ code: 'UNAVAILABLE' })
 })
+
+test.each(['interrupted', 'resent'])(
+  "a conflict with the client's own %s write does not make a free lock busy",
+  async (kind) => {
+    const fixture = new StoreFixture()
+    const writes: Parameters<Store['compareAndSet']>[0][] = []
+    const backend = fixture.createBackend({}, (store) => ({
+      async compareAndSet(write) {
+        const count = writes.push(write)
+        if (kind === 'interrupted' && count === 1)
+          throw new InterruptedBatchError(new BackendError('UNAVAILABLE', 'lock wait timeout'))
+        // The first write arrives late, or twice.
+        if (count === (kind === 'interrupted' ? 2 : 1)) await store.compareAndSet(writes[0]!)
+        else await sleepFor(fixture.clock, 1000)
+        return store.compareAndSet(write)
+      },
+    }))
+    const caller = trackOutcome(connectLocks(fixture, backend).acquire('a', { wait: 500 }))
+    await fixture.time.advance(2000)
+    expect(caller.error).toMatchObject({ code: 'UNAVAILABLE' })
+  },
+)
 
 test.each([300, 600])(
   "a lock is free as soon as a starving client has released it, whose estimate of the store's clock is %i ms ahead",
