@@ -113,8 +113,6 @@ export class StarvationGuard {
 
   /** Whether this client, after so many consecutive conflicts, cannot rely on winning by chance. */
   isStarving(conflictCount: number, nowMs: number, batch: readonly AppliedCommand[] = []): boolean {
-    // Only a starving client's write ends its marker. An open one would reserve the lock for nobody.
-    if (this.#hasRequested) return true
     const rival = this.#rival
     if (!rival || nowMs - rival.writtenAt > ACTIVE_RIVAL_MS) return false
     // An equally fast rival also wins every time while it writes back to back from its cache.
@@ -122,7 +120,7 @@ export class StarvationGuard {
     const handicapMs = this.#roundTripMs - FAIR_LATENCY_RATIO * rival.roundTripMs
     const totalMs =
       (conflictCount + 1) * Math.max(handicapMs, STARVATION_THRESHOLD_MS / MAX_ATTEMPTS)
-    return handicapMs > 0 && totalMs >= STARVATION_THRESHOLD_MS
+    return handicapMs > 0 && (this.#hasRequested || totalMs >= STARVATION_THRESHOLD_MS)
   }
 
   /** Writes a marker for commands that were applied at the store's time `readAt`, or later. */
@@ -218,7 +216,8 @@ export class StarvationGuard {
     const writtenAt = Math.floor(nowMs)
     const schedule = { writtenAt, checkedAt: writtenAt, reservedUntil: 0, roundTripMs }
     if (!previous) return { schedule, mustCheck: false }
-    if (isStarving)
+    // A client may stop starving before it writes. Its open marker would reserve the lock for nobody.
+    if (isStarving || this.#hasRequested)
       return { schedule: { ...schedule, reservedUntil: Math.ceil(earliestMs) }, mustCheck: false }
     const requestedMs = this.getRequestedMs(previous, nowMs)
     schedule.reservedUntil =
