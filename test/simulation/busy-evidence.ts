@@ -16,31 +16,19 @@ interface Claim {
   readonly hold: string | undefined
 }
 
-/** A grant as the backend has reported it to its client. */
-export interface ReportedGrant {
-  readonly name: string
-  readonly fencingToken: number
-  readonly hold: string | undefined
-  readonly settledAt: number
-}
-
 /** The parts of a multi-lock have the ID of their call, such as `p1.4`, followed by their name. */
 const getCallId = (id: string): string => id.split('.').slice(0, 2).join('.')
 
 export function checkBusyEvidence(
   history: History,
   competitors: readonly Competitor[],
-  grants: readonly ReportedGrant[],
   cases: CaseCounter,
 ): Violation[] {
   const timeouts = [...history.holds.values()].filter(
     ({ invoked, failed }) => invoked?.waits && failed?.code === 'LOCK_BUSY',
   )
   if (timeouts.length === 0) return []
-  const requests = groupBy(
-    [...listRequests(history), ...listUnstoredRequests(history, grants)],
-    ({ name }) => name,
-  )
+  const requests = groupBy(listRequests(history), ({ name }) => name)
   const calls = groupBy(
     [...history.holds.values()].filter(({ invoked }) => invoked),
     ({ invoked }) => invoked!.name,
@@ -95,17 +83,6 @@ function listRequests({ events, holds }: History): Claim[] {
       const knownAt = (call?.granted ?? call?.failed)?.at ?? 0
       return { name, hold, from: at, until: Math.max(removal?.at ?? Infinity, knownAt) }
     })
-}
-
-/**
- * On a compare-and-swap store, one write can grant a request, queue another behind it, and cancel the
- * first. The store never contains that request, but other servers would show the same three steps.
- */
-function listUnstoredRequests({ events }: History, grants: readonly ReportedGrant[]): Claim[] {
-  const stored = new Set(events.filter((event) => event.kind === 'enqueued').map(requestKey))
-  return grants
-    .filter((grant) => !stored.has(requestKey(grant)))
-    .map(({ name, hold, settledAt }) => ({ name, hold, from: settledAt, until: settledAt }))
 }
 
 function getResultAt({ granted, failed }: Hold): number {
