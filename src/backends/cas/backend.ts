@@ -88,7 +88,9 @@ export class CasBackend implements Backend {
   }
 
   execute<C extends Command>(commands: readonly C[]): readonly Promise<CommandResult<C>>[] {
-    return commands.map((command) => this.#executeOne(command) as Promise<CommandResult<C>>)
+    return commands.map(
+      (command) => this.#executeOne(command, commands) as Promise<CommandResult<C>>,
+    )
   }
 
   subscribe(listener: (event: BackendEvent) => void, schedule?: TaskScheduler): () => void {
@@ -140,9 +142,9 @@ export class CasBackend implements Backend {
     await this.#store.close?.()
   }
 
-  async #executeOne(command: Command): Promise<unknown> {
+  async #executeOne(command: Command, origin?: object): Promise<unknown> {
     this.#assertOpen()
-    return this.#getOrCreateDocument(getQueueName(command)).execute(command)
+    return this.#getOrCreateDocument(getQueueName(command)).execute(command, origin)
   }
 
   #getOrCreateDocument(name: string): QueueDocument {

@@ -4,6 +4,12 @@ import type { LockTable, QueueCommand, QueueEntry, TableState } from '../engine/
 import { getEntries } from './table-state.ts'
 import type { WorkingCopy } from './working-copy.ts'
 
+export interface SubmittedCommand {
+  readonly command: Command
+  /** Identifies the call of `Backend.execute`, whose commands must all take effect in order. */
+  readonly origin: object
+}
+
 /** A command and its result on a working copy, which may not have been written yet. */
 export interface AppliedCommand {
   readonly command: Command
@@ -42,6 +48,19 @@ function padTtlsForClockSkew(command: QueueCommand, ms: number): QueueCommand {
     ...(claimTimeoutMs !== undefined && { claimTimeoutMs: claimTimeoutMs + ms }),
   }
   return { ...command, request: { ...command.request, ...padded } }
+}
+
+/** Returns the `acquire` commands for which a later call has submitted a release. */
+export function findCancelledAcquires(submitted: readonly SubmittedCommand[]): Set<Command> {
+  const releaseOrigins = new Map<string, object>()
+  const cancelled = new Set<Command>()
+  for (const { command, origin } of submitted.toReversed()) {
+    if (command.op === 'release') releaseOrigins.set(command.ref.ownerToken, origin)
+    if (command.op !== 'acquire') continue
+    const releaseOrigin = releaseOrigins.get(command.request.ownerToken)
+    if (releaseOrigin && releaseOrigin !== origin) cancelled.add(command)
+  }
+  return cancelled
 }
 
 /** Whether a result describes a holder or a waiter. */

@@ -31,7 +31,7 @@ const MAX_CLOCK_TOLERANCE_MS = 1000
 const MAX_CLOCK_TOLERANCE_FRACTION = 1 / 10
 /** A read is late if it takes this much longer than the previous one. */
 const MAX_READ_DELAY_MS = CAS_CLAIM_TIMEOUT_MS / 4
-/** A client recognizes this many of its unconfirmed writes. An older one counts as a rival's. */
+/** A client recognizes this many of its unconfirmed writes. An older one counts as a conflict. */
 const MAX_UNCONFIRMED_VERSIONS = 8
 
 /** What the last read has shown about the store and its other clients. */

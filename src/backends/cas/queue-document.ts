@@ -9,10 +9,18 @@ import type { BackendEvent, Command, CommandResult } from '../../contract.ts'
 import { BackendError } from '../../errors.ts'
 import type { Runtime } from '../../runtime/runtime.ts'
 import { getErrorMessage, isProgrammingError } from '../../util/error-info.ts'
+import { NOT_FOUND } from '../engine/lock-table.ts'
 import { closedError } from '../shared/errors.ts'
 import type { WriteSchedule } from './codec.ts'
-import type { AppliedCommand } from './commands.ts'
-import { applyCommand, isClaim, isInspect, isQueued, mustBeDurable } from './commands.ts'
+import type { AppliedCommand, SubmittedCommand } from './commands.ts'
+import {
+  applyCommand,
+  findCancelledAcquires,
+  isClaim,
+  isInspect,
+  isQueued,
+  mustBeDurable,
+} from './commands.ts'
 import { ConflictBackoff } from './conflict-backoff.ts'
 import { DocumentCache } from './document-cache.ts'
 import { InterruptedBatchError } from './interrupted-batch-error.ts'
@@ -28,8 +36,7 @@ import { WaiterMonitor } from './waiter-monitor.ts'
 import type { WorkingCopy } from './working-copy.ts'
 import { loadTable } from './working-copy.ts'
 
-interface PendingCommand {
-  readonly command: Command
+interface PendingCommand extends SubmittedCommand {
   readonly resolve: (result: unknown) => void
   readonly reject: (error: unknown) => void
 }
@@ -97,9 +104,10 @@ export class QueueDocument implements MonitoredDocument {
     return !this.#cache.isWorthKeeping && !this.#unconfirmed.isRetryExpected
   }
 
-  execute(command: Command): Promise<unknown> {
+  /** @param origin - See `SubmittedCommand.origin`. */
+  execute(command: Command, origin: object = command): Promise<unknown> {
     return new Promise((resolve, reject) => {
-      this.#pending.push({ command, resolve, reject })
+      this.#pending.push({ command, origin, resolve, reject })
       // This comes before the round is scheduled, so that the successor's claim can join it.
       if (command.op === 'release') this.#waiters.wakeSuccessor(command.ref.ownerToken)
       // The new command may be urgent.
@@ -204,11 +212,14 @@ export class QueueDocument implements MonitoredDocument {
     // Pruning has promoted waiters that a try would presume dead. A round of inspections must
     // neither report nor store that.
     const target = commands.every(isInspect) ? { ...copy, table: loadTable(copy.base) } : copy
-    const batch = pending.map(({ command, resolve, reject }) => ({
+    // A request whose caller has given up would make a free lock look busy to the next ones.
+    const cancelled = findCancelledAcquires([...pending, ...this.#pending])
+    const batch = pending.map(({ command, origin, resolve, reject }) => ({
       command,
+      origin,
       resolve,
       reject,
-      result: this.#apply(command, target),
+      result: cancelled.has(command) ? NOT_FOUND : this.#apply(command, target),
     }))
     const mustReserve =
       this.#starvation.getRequestedMs(copy.base.schedule, copy.now.monotonicMs) > 0

@@ -160,7 +160,7 @@ interface QueueState {
   readonly entries: readonly QueueEntry[]
 }
 
-const NOT_FOUND = { status: 'not-found' } as const
+export const NOT_FOUND = { status: 'not-found' } as const
 const PASSED_OVER = { status: 'not-found', passedOver: true } as const
 const FORCE_RELEASED = { status: 'not-found', forceReleased: true } as const
 

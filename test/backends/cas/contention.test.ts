@@ -2,7 +2,7 @@
  * Write contention on one document: one write of each round succeeds, but the store replies to all.
  */
 import { expect, test } from 'vitest'
-import type { Backend } from '../../../src/contract.ts'
+import type { Backend, Command } from '../../../src/contract.ts'
 import type { Store } from '../../../src/backends/cas/index.ts'
 import { InterruptedBatchError } from '../../../src/backends/cas/interrupted-batch-error.ts'
 import { BackendError } from '../../../src/errors.ts'
@@ -293,3 +293,46 @@ test.each([1, 2, 3, 4, 5])(
     expect(fixture.time.now - sentAt).toBeLessThan(30)
   },
 )
+
+test.each([0, 150])(
+  'a try with a wait of %i ms gets a lock that an earlier caller gave up before it was written',
+  async (wait) => {
+    const fixture = new StoreFixture()
+    let isSlow = true
+    const backend = fixture.createBackend({ latencyMs: 1 }, (store) => ({
+      async read(name) {
+        if (isSlow) await sleepFor(fixture.clock, 200)
+        isSlow = false
+        return store.read(name)
+      },
+    }))
+    const locks = connectLocks(fixture, backend)
+    const earlier = trackOutcome(locks.run('a', { wait: 50 }, () => {}))
+    await fixture.time.advance(10)
+    const later = trackOutcome(locks.tryRun('a', { wait }, () => 'ran'))
+    await fixture.time.advance(1000)
+    expect(earlier.error).toMatchObject({ code: 'UNAVAILABLE' })
+    expect(later.value).toEqual({ value: 'ran' })
+  },
+)
+
+test('an acquire is skipped for a release in a later batch, but not for one in its own', async () => {
+  const fixture = new StoreFixture()
+  const backend = fixture.createBackend({ latencyMs: 1 })
+  const createCommands = (): Command[] => {
+    const request = fixture.createRequest()
+    const { name, ownerToken } = request
+    return [
+      { op: 'acquire', request },
+      { op: 'release', ref: { name, ownerToken }, retainMs: 0 },
+    ]
+  }
+  const separate = createCommands().flatMap((command) => backend.execute([command]))
+  const together = backend.execute(createCommands())
+  expect(await fixture.runUntilSettled(Promise.all([...separate, ...together]))).toMatchObject([
+    { status: 'not-found' },
+    false,
+    { status: 'held' },
+    true,
+  ])
+})
