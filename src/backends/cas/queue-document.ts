@@ -236,7 +236,7 @@ export class QueueDocument implements MonitoredDocument {
 
   #needsWrite({ batch, commands, copy, mustReserve }: Round): boolean {
     if (mustReserve || this.#unconfirmed.mustFence(commands, copy)) return true
-    if (batch.some(mustBeDurable)) return true
+    if (batch.some(mustBeDurable) || this.#starvation.mustEndMarker(commands)) return true
     if (commands.every(isInspect)) return false
     return !isSameTable(copy.base.table, copy.table.dump())
   }

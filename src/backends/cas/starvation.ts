@@ -111,6 +111,14 @@ export class StarvationGuard {
     this.#hasRequested = false
   }
 
+  /**
+   * Whether the commands need a write only to end this client's marker. None may follow a refused or
+   * cancelled `acquire`, and the lock would then be reserved for nobody.
+   */
+  mustEndMarker(commands: readonly Command[]): boolean {
+    return this.#hasRequested && commands.some(({ op }) => op === 'acquire')
+  }
+
   /** Whether this client, after so many consecutive conflicts, cannot rely on winning by chance. */
   isStarving(conflictCount: number, nowMs: number, batch: readonly AppliedCommand[] = []): boolean {
     const rival = this.#rival

@@ -196,6 +196,39 @@ test('a lock is not reserved for a client that was starving, but has written sin
   }
 })
 
+test.each(['refused', 'aborted'])(
+  'a lock is not reserved for a starving client whose call was %s',
+  async (outcome) => {
+    const fixture = new StoreFixture()
+    const near = connectLocks(fixture, fixture.createBackend({ latencyMs: 1 }))
+    await fixture.runUntilSettled(near.run('a', () => {}))
+    const backend = fixture.createBackend({ latencyMs: 1 }, (store) => ({
+      async read(name) {
+        const result = await store.read(name)
+        await sleepFor(fixture.clock, 200)
+        return result
+      },
+    }))
+    const controller = new AbortController()
+    const options = { wait: outcome === 'refused' ? 0 : 1000, signal: controller.signal }
+    const call = trackOutcome(connectLocks(fixture, backend).tryRun('a', options, () => {}))
+    // The near client takes the lock between the first read of the distant one and its write.
+    await fixture.time.advance(100)
+    const lease = await fixture.runUntilSettled(near.acquire('a'))
+    await fixture.time.advance(200)
+    if (outcome === 'aborted') controller.abort()
+    await fixture.time.advance(600)
+    expect(call).toEqual({ settled: true, error: controller.signal.reason })
+    expect(fixture.documents.byName.has('starving:lock:a')).toBe(true)
+    await fixture.runUntilSettled(lease.release())
+    const markerEndsAt = fixture.time.now + 4000
+    while (fixture.time.now < markerEndsAt) {
+      await fixture.runUntilSettled(near.run('a', { wait: 50 }, () => {}))
+      await fixture.time.advance(100)
+    }
+  },
+)
+
 test('endless write conflicts fail an acquire after a minute, and a tryAcquire within seconds', async () => {
   const fixture = new StoreFixture()
   await fixture.runUntilSettled(connectLocks(fixture, fixture.createBackend()).run('a', () => {}))
