@@ -25,9 +25,9 @@ export const casMutants: readonly Mutant[] = [
     patches: [
       {
         file,
-        find: 'if (batch.some(mustBeDurable)) return true',
+        find: 'if (batch.some(mustBeDurable)',
         replace:
-          "if (commands.every(({ op }) => op === 'renew')) return false; if (batch.some(mustBeDurable)) return true",
+          "if (commands.every(({ op }) => op === 'renew')) return false; if (batch.some(mustBeDurable)",
       },
     ],
     maxSeeds: 400,
