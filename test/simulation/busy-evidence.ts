@@ -10,6 +10,8 @@ import type { Competitor } from './server.ts'
 /** A request on the server, or a call in progress, which may be writing to the server. */
 interface Claim {
   readonly name: string
+  /** When its client sent it, or else when it arrived. A call cannot own an earlier request. */
+  readonly sentAt: number
   readonly from: number
   readonly until: number
   /** Unset for the requests of jobs, candidates and multi-locks, which have no label. */
@@ -19,8 +21,10 @@ interface Claim {
 /** The parts of a multi-lock have the ID of their call, such as `p1.4`, followed by their name. */
 const getCallId = (id: string): string => id.split('.').slice(0, 2).join('.')
 
+/** @param sendTimes - When each request was sent, by its `requestKey`, if a reply has identified it. */
 export function checkBusyEvidence(
   history: History,
+  sendTimes: ReadonlyMap<string, number>,
   competitors: readonly Competitor[],
   cases: CaseCounter,
 ): Violation[] {
@@ -28,7 +32,7 @@ export function checkBusyEvidence(
     ({ invoked, failed }) => invoked?.waits && failed?.code === 'LOCK_BUSY',
   )
   if (timeouts.length === 0) return []
-  const requests = groupBy(listRequests(history), ({ name }) => name)
+  const requests = groupBy(listRequests(history, sendTimes), ({ name }) => name)
   const calls = groupBy(
     [...history.holds.values()].filter(({ invoked }) => invoked),
     ({ invoked }) => invoked!.name,
@@ -38,8 +42,8 @@ export function checkBusyEvidence(
       ({ from, until }) => from <= failed!.at && until >= invoked!.at,
     )
     const isLabeled = getCallId(id) === id
-    const mayBeOwn = ({ hold, from }: Claim): boolean =>
-      hold === id || (!isLabeled && !hold && from >= invoked!.at)
+    const mayBeOwn = ({ hold, sentAt }: Claim): boolean =>
+      hold === id || (!isLabeled && !hold && sentAt >= invoked!.at)
     // One of the requests may be the caller's own. A second one blocks it, even if that is its own too.
     if (queued.length > 1 || !queued.every(mayBeOwn)) return true
     // A request without a label may also belong to another call of this process.
@@ -69,7 +73,7 @@ export function checkBusyEvidence(
 }
 
 /** A request competes until its client knows of its end, which tells the client's later calls. */
-function listRequests({ events, holds }: History): Claim[] {
+function listRequests({ events, holds }: History, sendTimes: ReadonlyMap<string, number>): Claim[] {
   const removals = groupBy(
     events.filter((event) => event.kind === 'removed'),
     requestKey,
@@ -81,7 +85,8 @@ function listRequests({ events, holds }: History): Claim[] {
       const removal = removals.get(requestKey(request))?.find((each) => each.at >= at)
       const call = holds.get(hold ?? '')
       const knownAt = (call?.granted ?? call?.failed)?.at ?? 0
-      return { name, hold, from: at, until: Math.max(removal?.at ?? Infinity, knownAt) }
+      const sentAt = Math.min(at, sendTimes.get(requestKey(request)) ?? at)
+      return { name, hold, sentAt, from: at, until: Math.max(removal?.at ?? Infinity, knownAt) }
     })
 }
 
