@@ -1,7 +1,13 @@
 /** What the replies to one caller of a name prove to the other callers in the same client. */
 import { describe, expect, test } from 'vitest'
+import { memoryBackend } from '../../../src/backends/memory/index.ts'
+import { BackendError } from '../../../src/errors.ts'
 import type { Locks } from '../../../src/index.ts'
+import { connect } from '../../../src/index.ts'
+import { sleepFor } from '../../../src/runtime/runtime.ts'
+import { simulatedTime } from '../../../src/testing/simulated.ts'
 import { getQueueName } from '../../../src/util/command.ts'
+import { interceptCommands } from '../../harness/helpers/commands.ts'
 import { trackOutcome } from '../../harness/helpers/world.ts'
 import type { SlowServer } from '../slow-server.ts'
 import { createSlowServer } from '../slow-server.ts'
@@ -93,6 +99,42 @@ test.each([
     expect(caller.error).toMatchObject({ code })
   },
 )
+
+describe('a caller whose request was stored, and whose reply was lost', () => {
+  /** Returns the error of that caller, behind which the server has queued a second one. */
+  async function loseReply({ resendMs, isHeld }: { resendMs: number; isHeld: boolean }) {
+    const time = simulatedTime()
+    const runtime = time.runtime()
+    const server = memoryBackend({ clocks: time.runtime() })
+    if (isHeld) await time.runUntilSettled(connect(server, { runtime }).acquire('a'))
+    const delaysMs = [10, 0, resendMs]
+    let sentCount = 0
+    const backend = interceptCommands(server, {
+      async acquire(_, deliver) {
+        const index = sentCount++
+        const result = await deliver()
+        await sleepFor(runtime, delaysMs[index] ?? 0)
+        if (index === 0) throw new BackendError('UNAVAILABLE', 'the connection was reset')
+        return result
+      },
+    })
+    const locks = connect({ ...backend, resetConnections() {} }, { runtime })
+    const first = trackOutcome(locks.acquire('a', { wait: '1s' }))
+    await time.advance(5)
+    trackOutcome(locks.acquire('a', { wait: '1m' }))
+    await time.advance(1500)
+    return first.error
+  }
+
+  test('does not take a caller that waits behind it for evidence', async () => {
+    const error = await loseReply({ resendMs: 3000, isHeld: false })
+    expect(error).toMatchObject({ code: 'UNAVAILABLE' })
+  })
+
+  test('gets LOCK_BUSY if the reply to its resent command queues it', async () => {
+    expect(await loseReply({ resendMs: 10, isHeld: true })).toMatchObject({ code: 'LOCK_BUSY' })
+  })
+})
 
 test('a short try in the local queue ends with the first answer to an earlier caller', async () => {
   const server = createSlowServer(0)
