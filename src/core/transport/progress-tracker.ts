@@ -60,6 +60,11 @@ export function isOvertaken(overtakenByMs: number, limitMs: number): boolean {
   return overtakenByMs >= limitMs / 2
 }
 
+/** Returns the longest silence that a latency explains. */
+function getNormalSilenceMs(latencyMs: number): number {
+  return Math.max(MIN_SILENCE_MS, 2 * latencyMs)
+}
+
 export class ProgressTracker {
   readonly #requestTimeoutMs: number
   #nextSequence = 0
@@ -108,9 +113,8 @@ export class ProgressTracker {
     return this.#peakLatencyMs * Math.exp(-msBetween(this.#repliedAt, now) / PEAK_LATENCY_DECAY_MS)
   }
 
-  /** The longest silence that recent latency explains. */
   get #normalSilenceMs(): number {
-    return Math.max(MIN_SILENCE_MS, 2 * this.#peakLatencyMs)
+    return getNormalSilenceMs(this.#peakLatencyMs)
   }
 
   // Facts
@@ -231,7 +235,9 @@ export class ProgressTracker {
    */
   takePing(oldestQueued: CallRecord, now: TimeoutInstant): Command | undefined {
     const silentSince = latest(oldestQueued.submittedAt, this.#progressAt, this.#pingedAt)
-    if (msBetween(silentSince, now) < MIN_SILENCE_MS) return undefined
+    // On a server that is merely slow, a ping after each reply would take up all of its capacity.
+    const normalSilenceMs = getNormalSilenceMs(this.getPeakLatencyMs(now))
+    if (msBetween(silentSince, now) < normalSilenceMs) return undefined
     this.#pingedAt = now
     const name = `diagnose:${this.#nextSequence % PING_NAME_COUNT}`
     return { op: 'inspect', name, maxWaiters: 0 }

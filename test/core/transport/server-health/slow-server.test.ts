@@ -1,5 +1,6 @@
 /** A server that is slow, and one that makes no progress. For overload, see dispatcher.test.ts. */
 import { expect, test } from 'vitest'
+import { getQueueName } from '../../../../src/util/command.ts'
 import { collectEvents } from '../../../harness/helpers/world.ts'
 import { countOutcomes, createSlowServer } from '../../slow-server.ts'
 
@@ -39,4 +40,15 @@ test('a fast read does not make slow renewals look like a dead connection', asyn
     await time.advance(1000)
   }
   expect([held.state, server.resetCount]).toEqual(['held', 0])
+})
+
+test('pings do not use up a server that needs a second for each command', async () => {
+  const server = createSlowServer(1000)
+  const counts = countOutcomes(100, async (index) => {
+    await (await server.locks.acquire(`a:${index}`, { ttl: '1h' })).release()
+  })
+  await server.time.advance(300_000)
+  const pings = server.log.filter(({ command }) => getQueueName(command).startsWith('diagnose:'))
+  expect(pings.filter(({ at }) => at > server.log[0]!.at + 1000)).toEqual([])
+  expect(counts).toEqual({ ok: 100 })
 })
