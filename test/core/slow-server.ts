@@ -24,6 +24,10 @@ export interface SlowServer {
   wasResetPartial?: boolean
   /** By default, the server is not sharded. */
   getShard: (name: string) => string | undefined
+  /** Whether the server's own events are lost, so that waiters have to poll. */
+  dropsEvents: boolean
+  /** Connects another client that shares the server's throughput with `locks`. */
+  connect(): Locks
   /** Sends an event to `locks`. */
   emit(event: BackendEvent): void
 }
@@ -58,7 +62,9 @@ export function createSlowServer(serviceMs: number, limits: InternalLimits = {})
     getShard: (name) => server.getShard(name),
     subscribe(listener) {
       listeners.push(listener)
-      return view.subscribe(listener)
+      return view.subscribe((event) => {
+        if (!server.dropsEvents) listener(event)
+      })
     },
     list: (prefixes) => view.list(prefixes),
     diagnose: () => view.diagnose(),
@@ -74,6 +80,8 @@ export function createSlowServer(serviceMs: number, limits: InternalLimits = {})
     peakInFlight: 0,
     resetCount: 0,
     getShard: () => undefined,
+    dropsEvents: false,
+    connect: () => connect(backend, { runtime: time.runtime(), ...limits }),
     emit: (event) => listeners.forEach((listener) => listener(event)),
   }
   return server

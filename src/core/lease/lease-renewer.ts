@@ -40,6 +40,8 @@ export interface Renewable {
   readonly ttlMs: number
   /** The time between routine renewals. */
   readonly intervalMs: number
+  /** Whether its routine renewals are paced. See `pacer.ts`. */
+  readonly isPaced?: boolean
   /** When `handleDeadline` is called. */
   readonly deadline: LeaseInstant
   handleRenewResult(result: RenewResult, sentAt: LeaseInstant, ttlMs: number): void
@@ -272,6 +274,7 @@ export class LeaseRenewer {
       { op: 'renew', ref, ttlMs },
       {
         priority,
+        isPaced: priority === request.priority && request.isPaced,
         deadline: queueDeadlines[priority],
         timeoutMs,
         onResult: (result, sentAt) => {

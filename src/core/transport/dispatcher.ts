@@ -37,6 +37,7 @@ import { LinkedList } from '../../util/linked-list.ts'
 import type { Log } from '../../util/log.ts'
 import { describeFailure } from '../../util/log.ts'
 import { AdaptiveWindow } from './adaptive-window.ts'
+import { Pacer } from './pacer.ts'
 import { RecoveryMonitor } from './recovery-monitor.ts'
 import { ReleaseBarrier } from './release-barrier.ts'
 import { createInvalidResultError, isValidResult, isValidSnapshot } from './result-check.ts'
@@ -96,6 +97,8 @@ export interface CallOptions {
 }
 
 export interface CallHandler<R> extends CallOptions {
+  /** Whether it must not add to an overload. See `pacer.ts`. */
+  readonly isPaced?: boolean | undefined
   /** @param sentAt - When the command was first sent. */
   onResult(result: R, sentAt: LeaseInstant): void
   onError(error: unknown): void
@@ -188,13 +191,14 @@ export class Dispatcher {
   readonly #resets: ResetPolicy
   readonly #shards: ShardBreaker
   readonly #barrier = new ReleaseBarrier<PendingCall>((call) => this.#enqueue(call))
+  readonly #pacer = new Pacer<PendingCall>((call) => this.#enqueue(call))
   readonly #queues: Readonly<Record<Priority, Heap<PendingCall, LeaseInstant>>> = {
     renewal: new Heap(),
     urgent: new Heap(),
     background: new Heap(),
     normal: new Heap(),
   }
-  /** All calls that wait in a queue or at the barrier, oldest first. */
+  /** All calls that wait in a queue, at the barrier or at the pacer, oldest first. */
   readonly #backlog = new LinkedList<PendingCall>()
   /** The calls in flight, including those that have timed out recently. */
   readonly #inFlight = new LinkedList<PendingCall>()
@@ -484,7 +488,7 @@ export class Dispatcher {
     const call = new PendingCall(work, handler, submittedAt)
     const isBlocked = this.#barrier.add(call)
     this.#window.recordUsage(this.#usedSlots.total, submittedAt)
-    if (!isBlocked && this.canSkipQueue(handler.priority)) {
+    if (!isBlocked && !handler.isPaced && this.canSkipQueue(handler.priority)) {
       this.#addToBatch(call)
       if (this.#batch.length === EAGER_BATCH_SIZE) runInBackground(this.#flush)
       else this.#scheduleFlush()
@@ -508,9 +512,14 @@ export class Dispatcher {
   }
 
   #enqueue(call: PendingCall): void {
+    if (call.handler.isPaced && !this.#pacer.admit(call)) return
     const { deadline = DISTANT_PAST } = call.handler
-    call.queueNode = this.#queues[call.handler.priority].push(call, deadline)
+    call.queueNode = this.#getQueue(call).push(call, deadline)
     this.#scheduleFlush()
+  }
+
+  #getQueue({ handler }: PendingCall): Heap<PendingCall, LeaseInstant> {
+    return this.#queues[handler.isPaced ? 'background' : handler.priority]
   }
 
   /** Returns the queued call that gets the next free slot. */
@@ -533,7 +542,7 @@ export class Dispatcher {
   }
 
   #dequeue(call: PendingCall): void {
-    this.#queues[call.handler.priority].remove(call.queueNode)
+    this.#getQueue(call).remove(call.queueNode)
     this.#backlog.remove(call.backlogNode)
   }
 
@@ -551,6 +560,7 @@ export class Dispatcher {
     call.mayResendAt = NEVER
     if (call.backlogNode) this.#dequeue(call)
     this.#freeSlot(call)
+    if (call.handler.isPaced) this.#pacer.remove(call)
     if (call.command?.op === 'release') this.#barrier.handleReleaseSettled(call.command.ref.name)
   }
 

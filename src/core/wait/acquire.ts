@@ -58,6 +58,7 @@ export async function acquire(
       }
       if (outcome.type === 'not-found') await acquisition.awaitGracePeriod()
       else lostPlaceCount += 1
+      if (acquisition.progress.isOverloaded) await acquisition.backOffFromOverload()
       acquisition.checkAfterExpiry()
     }
   } catch (error) {

@@ -1,0 +1,161 @@
+/** Callers must not keep a server so busy that each of their grants expires on its way. */
+import { expect, test } from 'vitest'
+import type { InternalLimits } from '../../../src/entries/config.ts'
+import type { Locks } from '../../../src/locks.ts'
+import { countOutcomes, createSlowServer } from '../slow-server.ts'
+
+const HOUR_MS = 3_600_000
+const MAX_BACKOFF_MS = 10_000
+
+async function takeOnce(
+  locks: Locks,
+  name: string,
+  options?: Parameters<Locks['acquire']>[1],
+): Promise<void> {
+  const lease = await locks.acquire(name, options)
+  // The release may find that the lease has expired, which these tests are not about.
+  lease.release().catch(() => {})
+}
+
+interface Overload {
+  readonly load: string
+  /** The server's time for one command. */
+  readonly serviceMs: number
+  readonly callers: number
+  readonly ttl?: `${number}s`
+  readonly names?: number
+  readonly clients?: number
+  readonly dropsEvents?: boolean
+  readonly limits?: InternalLimits
+}
+
+const OVERLOADS: readonly Overload[] = [
+  { load: 'waiters for one lock', serviceMs: 450, callers: 40 },
+  { load: 'waiters with a short ttl', serviceMs: 140, callers: 40, ttl: '4s' },
+  { load: 'waiters that just fill the smallest window', serviceMs: 2000, callers: 9 },
+  { load: 'waiters without events', serviceMs: 675, callers: 40, dropsEvents: true },
+  {
+    load: 'waiters whose polls queue up in the client',
+    serviceMs: 50,
+    callers: 40,
+    ttl: '0.22s',
+    dropsEvents: true,
+    limits: { maxInFlight: 1, waiterTtlMs: 660 },
+  },
+  { load: 'callers of free locks', serviceMs: 2000, callers: 40, names: 40 },
+  { load: 'waiters in four clients', serviceMs: 20, callers: 60, ttl: '1s', clients: 4 },
+  { load: 'one waiter in each client', serviceMs: 100, callers: 40, ttl: '1s', clients: 40 },
+  {
+    load: 'one caller of a free lock in each client',
+    serviceMs: 60,
+    callers: 40,
+    ttl: '1s',
+    names: 40,
+    clients: 40,
+  },
+]
+
+test.each(OVERLOADS)(
+  'an overloaded server serves every caller in the end: $load',
+  async ({ serviceMs, callers, ttl, names = 1, clients = 1, dropsEvents = false, limits }) => {
+    const server = createSlowServer(serviceMs, limits)
+    server.dropsEvents = dropsEvents
+    const all = Array.from({ length: clients }, () => server.connect())
+    const counts = countOutcomes(callers, (index) =>
+      takeOnce(all[index % clients]!, `a:${index % names}`, { ttl }),
+    )
+    await server.time.advance(100 * callers * serviceMs)
+    expect(counts).toEqual({ ok: callers })
+  },
+)
+
+test('a server that is slow, but fast enough for the ttl, is polled without delay', async () => {
+  const server = createSlowServer(0)
+  await server.time.runUntilSettled(server.peer.acquire('a'))
+  server.getDelayMs = () => 1500
+  countOutcomes(10, () => server.locks.acquire('a', { ttl: '2s' }))
+  await server.time.advance(15_100)
+  const polls = server.log.filter(({ command }) => command.op === 'renew')
+  expect(polls.length).toBeGreaterThanOrEqual(100)
+})
+
+test('waiters for which the server is too slow have one poll in flight', async () => {
+  const server = createSlowServer(0)
+  await server.time.runUntilSettled(server.peer.acquire('a'))
+  server.getDelayMs = () => 1500
+  countOutcomes(10, () => server.locks.acquire('a', { ttl: '1s' }))
+  await server.time.advance(10_000)
+  server.peakInFlight = 0
+  await server.time.advance(15_000)
+  expect(server.peakInFlight).toBe(1)
+})
+
+test('callers for which the server is too slow retry one at a time', async () => {
+  const server = createSlowServer(0)
+  server.getDelayMs = () => 1500
+  countOutcomes(10, (index) => server.locks.acquire(`a:${index}`, { ttl: '1s' }))
+  await server.time.advance(15_000)
+  const retries = server.log.filter(({ command }) => command.op === 'acquire').slice(10)
+  const gapsMs = retries.slice(1).map(({ at }, index) => at - retries[index]!.at)
+  expect(Math.min(...gapsMs)).toBeCloseTo(1500)
+})
+
+/** Starts ten callers of free locks, whose grants expire on their way for a minute. */
+async function startPacedCallers(getOptions: (index: number) => object = () => ({})) {
+  const server = createSlowServer(1)
+  server.getDelayMs = () => 1500
+  const counts = countOutcomes(10, (index) =>
+    takeOnce(server.locks, `a:${index}`, { ttl: '1s', ...getOptions(index) }),
+  )
+  await server.time.advance(60_000)
+  expect(counts).toEqual({})
+  return { server, counts }
+}
+
+test('paced callers are served after one backoff when the server has recovered', async () => {
+  const { server, counts } = await startPacedCallers()
+  await server.time.advance(HOUR_MS)
+  server.getDelayMs = () => 0
+  await server.time.advance(1500 + MAX_BACKOFF_MS)
+  expect(counts).toEqual({ ok: 10 })
+})
+
+test('a caller with a longer ttl does not wait for the paced ones', async () => {
+  const { server } = await startPacedCallers()
+  const counts = countOutcomes(5, (index) => takeOnce(server.locks, `b:${index}`))
+  await server.time.advance(1600)
+  expect(counts).toEqual({ ok: 5 })
+})
+
+test('paced callers abort at once, and pass their turns on', async () => {
+  const controller = new AbortController()
+  const { server, counts } = await startPacedCallers((index) =>
+    index % 2 === 0 ? { signal: controller.signal } : {},
+  )
+  controller.abort()
+  await server.time.advance(0)
+  expect(counts).toEqual({ AbortError: 5 })
+  server.getDelayMs = () => 0
+  await server.time.advance(1500 + MAX_BACKOFF_MS)
+  expect(counts).toEqual({ ok: 5, AbortError: 5 })
+})
+
+test('paced callers of free locks get UNAVAILABLE when their wait ends', async () => {
+  const { server, counts } = await startPacedCallers(() => ({ wait: '61s' }))
+  await server.time.advance(1001)
+  expect(counts).toEqual({ UNAVAILABLE: 10 })
+})
+
+test('paced callers do not wait for their turns to notice an outage', async () => {
+  const { server, counts } = await startPacedCallers()
+  server.getDelayMs = () => Infinity
+  await server.time.advance(MAX_BACKOFF_MS + 10_000)
+  // One may be renewing a slow grant, and outlasts an outage like any waiter on the server.
+  expect(counts.UNAVAILABLE).toBeGreaterThanOrEqual(9)
+})
+
+test('closing the client ends the paced callers', async () => {
+  const { server, counts } = await startPacedCallers()
+  await server.time.runUntilSettled(server.locks.close())
+  expect(counts).toEqual({ CLOSED: 10 })
+})
