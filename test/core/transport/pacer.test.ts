@@ -1,7 +1,12 @@
 /** Callers must not keep a server so busy that each of their grants expires on its way. */
 import { expect, test } from 'vitest'
-import type { InternalLimits } from '../../../src/entries/config.ts'
+import { memoryBackend } from '../../../src/backends/memory/index.ts'
+import type { Priority } from '../../../src/core/transport/dispatcher.ts'
+import { Dispatcher } from '../../../src/core/transport/dispatcher.ts'
 import type { Locks } from '../../../src/locks.ts'
+import { Timing } from '../../../src/runtime/timing.ts'
+import { simulatedTime } from '../../../src/testing/simulated.ts'
+import { Log } from '../../../src/util/log.ts'
 import { countOutcomes, createSlowServer } from '../slow-server.ts'
 
 const HOUR_MS = 3_600_000
@@ -26,7 +31,6 @@ interface Overload {
   readonly names?: number
   readonly clients?: number
   readonly dropsEvents?: boolean
-  readonly limits?: InternalLimits
 }
 
 const OVERLOADS: readonly Overload[] = [
@@ -34,14 +38,6 @@ const OVERLOADS: readonly Overload[] = [
   { load: 'waiters with a short ttl', serviceMs: 140, callers: 40, ttl: '4s' },
   { load: 'waiters that just fill the smallest window', serviceMs: 2000, callers: 9 },
   { load: 'waiters without events', serviceMs: 675, callers: 40, dropsEvents: true },
-  {
-    load: 'waiters whose polls queue up in the client',
-    serviceMs: 50,
-    callers: 40,
-    ttl: '0.22s',
-    dropsEvents: true,
-    limits: { maxInFlight: 1, waiterTtlMs: 660 },
-  },
   { load: 'callers of free locks', serviceMs: 2000, callers: 40, names: 40 },
   { load: 'waiters in four clients', serviceMs: 20, callers: 60, ttl: '1s', clients: 4 },
   { load: 'one waiter in each client', serviceMs: 100, callers: 40, ttl: '1s', clients: 40 },
@@ -57,8 +53,8 @@ const OVERLOADS: readonly Overload[] = [
 
 test.each(OVERLOADS)(
   'an overloaded server serves every caller in the end: $load',
-  async ({ serviceMs, callers, ttl, names = 1, clients = 1, dropsEvents = false, limits }) => {
-    const server = createSlowServer(serviceMs, limits)
+  async ({ serviceMs, callers, ttl, names = 1, clients = 1, dropsEvents = false }) => {
+    const server = createSlowServer(serviceMs)
     server.dropsEvents = dropsEvents
     const all = Array.from({ length: clients }, () => server.connect())
     const counts = countOutcomes(callers, (index) =>
@@ -98,6 +94,25 @@ test('callers for which the server is too slow retry one at a time', async () =>
   const retries = server.log.filter(({ command }) => command.op === 'acquire').slice(10)
   const gapsMs = retries.slice(1).map(({ at }, index) => at - retries[index]!.at)
   expect(Math.min(...gapsMs)).toBeCloseTo(1500)
+})
+
+test('each paced command is sent behind the polls that are due', async () => {
+  const time = simulatedTime()
+  const runtime = time.runtime()
+  const backend = memoryBackend({ clocks: runtime })
+  const limits = { requestTimeoutMs: 5000, maxInFlight: 1 }
+  const dispatcher = new Dispatcher(backend, new Timing(runtime, false), new Log(runtime), limits)
+  const answered: string[] = []
+  const submit = (name: string, priority: Priority, isPaced: boolean): void => {
+    const onResult = (): void => void answered.push(name)
+    const handler = { priority, isPaced, onResult, onError() {}, onTimeout() {} }
+    dispatcher.submit({ op: 'inspect', name }, handler)
+  }
+  for (const name of ['poll 1', 'poll 2', 'poll 3']) submit(name, 'background', false)
+  for (const name of ['retry 1', 'retry 2']) submit(name, 'normal', true)
+  for (const name of ['poll 4', 'poll 5']) submit(name, 'background', false)
+  await time.advance(1)
+  expect(answered).toEqual(['poll 1', 'poll 2', 'poll 3', 'retry 1', 'poll 4', 'poll 5', 'retry 2'])
 })
 
 /** Starts ten callers of free locks, whose grants expire on their way for a minute. */
