@@ -100,6 +100,32 @@ test.each([
   },
 )
 
+test('the callers behind an abandoned request are no evidence for its next attempt', async () => {
+  const time = simulatedTime()
+  const runtime = time.runtime()
+  let sentCount = 0
+  const backend = interceptCommands(memoryBackend({ clocks: time.runtime() }), {
+    // The first request is stored, and the second waits for it. The first is resent, and then
+    // replaced because it is detached. The reply to its replacement comes too late.
+    async acquire(_, deliver) {
+      const index = sentCount++
+      const result = await deliver()
+      await sleepFor(runtime, [10, 0, 10][index] ?? 10_000)
+      if (index === 0) throw new BackendError('UNAVAILABLE', 'the connection was reset')
+      return result
+    },
+  })
+  const locks = connect({ ...backend, resetConnections() {} }, { runtime })
+  const first = locks
+    .acquire('a', { detached: true, ttl: '1m', wait: '1s' })
+    .catch((error: unknown) => error)
+  const controller = new AbortController()
+  locks.acquire('a', { signal: controller.signal }).catch(() => {})
+  await time.advance(5)
+  controller.abort()
+  expect(await time.runUntilSettled(first)).toMatchObject({ code: 'UNAVAILABLE' })
+})
+
 describe('a caller whose request was stored, and whose reply was lost', () => {
   /** Returns the error of that caller, behind which the server has queued a second one. */
   async function loseReply({ resendMs, isHeld }: { resendMs: number; isHeld: boolean }) {
