@@ -1,4 +1,4 @@
-/** Callers must not keep a server so busy that each of their grants expires on its way. */
+/** Callers must not keep a server so busy that each of their grants expires before it arrives. */
 import { expect, test } from 'vitest'
 import { memoryBackend } from '../../../src/backends/memory/index.ts'
 import type { Priority } from '../../../src/core/transport/dispatcher.ts'
@@ -115,7 +115,7 @@ test('each paced command is sent behind the polls that are due', async () => {
   expect(answered).toEqual(['poll 1', 'poll 2', 'poll 3', 'retry 1', 'poll 4', 'poll 5', 'retry 2'])
 })
 
-/** Starts ten callers of free locks, whose grants expire on their way for a minute. */
+/** Starts ten callers of free locks, and delays every reply beyond their ttl for a minute. */
 async function startPacedCallers(getOptions: (index: number) => object = () => ({})) {
   const server = createSlowServer(1)
   server.getDelayMs = () => 1500
