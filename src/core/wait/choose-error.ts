@@ -23,7 +23,7 @@ export interface FailedWait {
   /** Set if the server has not executed the caller's latest commands. */
   readonly outage?: OutageSummary | undefined
   readonly blockers?: Blockers | undefined
-  /** Whether its request or its grant has expired, and no time is left for another attempt. */
+  /** Whether its request or its grant has expired, or replies are so slow that a grant would. */
   readonly hasExpired?: boolean
 }
 

@@ -135,6 +135,29 @@ test('paced callers are served after one backoff when the server has recovered',
   expect(counts).toEqual({ ok: 10 })
 })
 
+test.each([
+  { step: 'attempt', isHeld: false },
+  { step: 'poll', isHeld: true },
+])('a caller that backs off makes another $step before its wait ends', async ({ isHeld }) => {
+  const server = createSlowServer(0)
+  const { time, peer } = server
+  const names = Array.from({ length: 12 }, (_, index) => `a:${index}`)
+  const leases = await time.runUntilSettled(
+    Promise.all(isHeld ? names.map((name) => peer.acquire(name)) : []),
+  )
+  server.dropsEvents = true
+  server.getDelayMs = () => 1200
+  const counts = countOutcomes(names.length, (index) =>
+    takeOnce(server.connect(), names[index]!, { ttl: '1s', wait: '33s' }),
+  )
+  await time.advance(30_000)
+  expect(counts).toEqual({})
+  server.getDelayMs = () => 0
+  await time.runUntilSettled(Promise.all(leases.map((lease) => lease.release())))
+  await time.advance(4000)
+  expect(counts).toEqual({ ok: names.length })
+})
+
 test('a caller with a longer ttl does not wait for the paced ones', async () => {
   const { server } = await startPacedCallers()
   const counts = countOutcomes(5, (index) => takeOnce(server.locks, `b:${index}`))
@@ -159,6 +182,13 @@ test('paced callers of free locks get UNAVAILABLE when their wait ends', async (
   const { server, counts } = await startPacedCallers(() => ({ wait: '61s' }))
   await server.time.advance(1001)
   expect(counts).toEqual({ UNAVAILABLE: 10 })
+})
+
+test('a caller for whose ttl the server is too slow is told to use a longer one', async () => {
+  const server = createSlowServer(0)
+  server.getDelayMs = () => 1200
+  const acquiring = server.locks.acquire('a', { ttl: '1s', wait: '13s' })
+  await expect(server.time.runUntilSettled(acquiring)).rejects.toThrow('use a longer ttl')
 })
 
 test('paced callers do not wait for their turns to notice an outage', async () => {
