@@ -402,9 +402,10 @@ export type AnyHoldfastError =
  *
  * The call got no lock, so the work has not started:
  *
- * - `LOCK_BUSY` ({@link LockBusyError}): the lock was not granted within `wait`, and the server has
- *   shown a competing request, or `maxWaiters` was reached. It is safe to retry. A longer `wait`
- *   helps behind a slow holder, but not under overload.
+ * - `LOCK_BUSY` ({@link LockBusyError}): the server told this call to wait or, before it answered
+ *   this call, a concurrent call of the same client for the same lock. `maxWaiters` refuses a call
+ *   with this code too. It is safe to retry. A longer `wait` helps behind a slow holder, but not
+ *   under overload.
  * - `UNAVAILABLE`: the server did not respond in time, has no free connection, or is a replica.
  *   Check `cause`, and retry. The server may still have granted, renewed or released a detached
  *   lease. From a guard: it could not reach its database, or its transaction lost the connection.

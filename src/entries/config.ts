@@ -162,7 +162,7 @@ export type InternalLimits = {
 const MAX_IN_FLIGHT = 4096
 /**
  * Throughput is nearly the same for limits from 1 to 32. A higher limit keeps the order strict for
- * more callers, but makes each hand-over more expensive on stores that rewrite the whole queue.
+ * more callers, but one client's batch then delays all other clients, and each waiter polls.
  */
 const WAITER_SLOTS_PER_NAME = 32
 const SLOW_ACQUIRE_AFTER_MS = 5000

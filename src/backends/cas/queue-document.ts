@@ -5,7 +5,7 @@
  * writes it back with compare-and-swap. After a write conflict, the round is repeated. The locking
  * rules are in `src/backends/engine/lock-table.ts`.
  */
-import type { BackendEvent, Command, CommandResult } from '../../contract.ts'
+import type { BackendEvent, Command, CommandResult, LockRequest } from '../../contract.ts'
 import { BackendError } from '../../errors.ts'
 import type { Runtime } from '../../runtime/runtime.ts'
 import { getErrorMessage, isProgrammingError } from '../../util/error-info.ts'
@@ -71,8 +71,6 @@ export class QueueDocument implements MonitoredDocument {
   readonly #resent: ResentWrites | undefined
   #pending: PendingCommand[] = []
   #isRunning = false
-  /** When the read was sent on which the last rejected write was based. */
-  #conflictReadAt = 0
   #isClosed = false
   /** Whether another round must run, even without a pending command. */
   #isRoundRequested = false
@@ -170,11 +168,7 @@ export class QueueDocument implements MonitoredDocument {
     options = { isConsistent: false },
   ): Promise<WorkingCopy> {
     const copy = await this.#cache.read(getCommands(batch), options)
-    const { sentAt, roundTripMs, isSoleWriter } = this.#cache.lastRead
-    // If the document is gone, the store has deleted it, and no other client has written it.
-    const hasConflict = this.#backoff.conflictCount > 0 && !isSoleWriter && copy.version !== ''
-    // If the lock is free by now, the only evidence is the conflict.
-    if (hasConflict) this.#emitContention(copy.table.entryCount > 0 ? sentAt : this.#conflictReadAt)
+    const { roundTripMs, isSoleWriter } = this.#cache.lastRead
     this.#starvation.recordRead(roundTripMs, isSoleWriter ? undefined : copy.base.schedule)
     return copy
   }
@@ -219,13 +213,25 @@ export class QueueDocument implements MonitoredDocument {
       origin,
       resolve,
       reject,
-      result: cancelled.has(command) ? NOT_FOUND : this.#apply(command, target),
+      result:
+        command.op === 'acquire' && cancelled.has(command)
+          ? this.#skipCancelled(command.request, target)
+          : this.#apply(command, target),
     }))
     const mustReserve =
       this.#starvation.getRequestedMs(copy.base.schedule, copy.now.monotonicMs) > 0
     if (mustReserve) this.#starvation.renewStarvingWaiters(copy.table, copy.now)
     const round = { batch, commands, copy, mustReserve }
     return this.#needsWrite(round) ? this.#commitByWrite(round) : this.#commitReadOnly(round)
+  }
+
+  /** A cancelled acquire has no `waiting` result, but the other callers still need the answer. */
+  #skipCancelled({ weight }: LockRequest, { table, source }: WorkingCopy): typeof NOT_FOUND {
+    const { entries = [], capacity = Infinity } = table.getQueue(this.name) ?? {}
+    const totalWeight = entries.reduce((sum, entry) => sum + entry.weight, weight)
+    if (source !== 'cache' && totalWeight > capacity)
+      this.#options.emit({ type: 'contention', name: this.name, mustWait: true })
+    return NOT_FOUND
   }
 
   #apply(command: Command, copy: WorkingCopy): CommandResult<Command> {
@@ -265,6 +271,9 @@ export class QueueDocument implements MonitoredDocument {
 
   /** Ends a round by writing its working copy, unless another client has a reservation. */
   async #commitByWrite({ batch, commands, copy, mustReserve }: Round): Promise<void> {
+    // If the document is gone, the store has deleted it, and no other client has written it.
+    const hasOtherWriter = !this.#cache.lastRead.isSoleWriter && copy.version !== ''
+    if (this.#backoff.conflictCount > 0 && hasOtherWriter) this.#emitContention(copy)
     const nowMs = copy.now.monotonicMs
     // In a write from the cache, `nowMs` is an estimate that can be a round trip ahead.
     const earliestMs = Math.max(copy.now.wallMs, this.#cache.lastRead.storeTimeMs)
@@ -273,7 +282,7 @@ export class QueueDocument implements MonitoredDocument {
       void this.#starvation.requestReservation(earliestMs, batch)
     } else if (mustDefer(commands, copy.base.schedule, nowMs)) {
       this.#backoff.recordDeferral()
-      this.#emitContention(this.#cache.lastRead.sentAt)
+      this.#emitContention(copy)
       return this.#requeue(batch)
     }
     const isFromCache = copy.source === 'cache'
@@ -292,7 +301,6 @@ export class QueueDocument implements MonitoredDocument {
     if (!isWritten) {
       // A stale cache is no sign of contention.
       if (!isFromCache) this.#backoff.recordConflict()
-      this.#conflictReadAt = this.#cache.lastRead.sentAt
       this.#isRoundRequested ||= mustReserve
       return this.#requeue(batch)
     }
@@ -332,9 +340,18 @@ export class QueueDocument implements MonitoredDocument {
     if (this.#isClosed) this.close()
   }
 
-  #emitContention(readAt: number): void {
-    const ageMs = this.#options.runtime.monotonicMs() - readAt
-    this.#options.emit({ type: 'contention', name: this.name, ageMs })
+  /**
+   * Reports that another client's write delays this round. That is an answer to the callers only if
+   * the lock has no room for all who want it: readers and permits also conflict on a free lock.
+   *
+   * @param copy - The document, with the commands of the round applied.
+   */
+  #emitContention({ table }: WorkingCopy): void {
+    const { entries = [], holderCount = 0, capacity } = table.getQueue(this.name) ?? {}
+    const hasWaiter = entries.length > holderCount
+    // An exclusive request leaves no room for the other writer.
+    const mustWait = hasWaiter || entries.some(({ weight }) => weight === capacity)
+    this.#options.emit({ type: 'contention', name: this.name, mustWait })
   }
 }
 

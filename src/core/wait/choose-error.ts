@@ -3,8 +3,8 @@
  * unavailable? Errors with only one explanation, such as an abort or a refused try, are thrown
  * where they occur.
  *
- * `LOCK_BUSY` needs evidence, because callers skip work on it. A server that is merely slow has
- * said nothing about the lock, so the error is `UNAVAILABLE`.
+ * Callers skip work on `LOCK_BUSY`, so it needs an answer from the server: see
+ * `Acquisition.isContended`. Without one, or in a known outage, the error is `UNAVAILABLE`.
  */
 import type { HoldfastError } from '../../errors.ts'
 import { LockBusyError, UnavailableError } from '../../errors.ts'

@@ -68,45 +68,46 @@ test.each([50, 100, 200])(
   },
 )
 
-test('a conflict before a call does not make a free lock busy for it', async () => {
-  const fixture = new StoreFixture()
-  await fixture.runUntilSettled(connectLocks(fixture, fixture.createBackend()).run('a', () => {}))
-  let writeCount = 0
-  const conflictOnce = withWriteConflicts(fixture, () => (writeCount += 1) > 1)
-  const locks = connectLocks(fixture, fixture.createBackend({ latencyMs: 100 }, conflictOnce))
-  trackOutcome(locks.acquire('a', { wait: 10 }))
-  while (writeCount === 0) await fixture.time.advance(1)
-  await fixture.time.advance(210)
-  const caller = trackOutcome(locks.acquire('a', { wait: 300 }))
-  await fixture.time.advance(2000)
-  expect(caller.error).toMatchObject({ code: 'UNAVAILABLE' })
-})
+test.each([
+  { holderCount: 1, code: 'UNAVAILABLE' },
+  { holderCount: 2, code: 'LOCK_BUSY' },
+])(
+  'write conflicts on a semaphore with $holderCount of 2 permits in use end a wait with $code',
+  async ({ holderCount, code }) => {
+    const fixture = new StoreFixture()
+    const peer = connectLocks(fixture, fixture.createBackend()).semaphore('a', 2)
+    for (let count = 0; count < holderCount; count += 1)
+      await fixture.runUntilSettled(peer.acquire())
+    const backend = fixture.createBackend(
+      { latencyMs: 5 },
+      withWriteConflicts(fixture, () => false),
+    )
+    const semaphore = connectLocks(fixture, backend).semaphore('a', 2)
+    const caller = trackOutcome(semaphore.acquire({ wait: 200 }))
+    await fixture.time.advance(1000)
+    expect(caller.error).toMatchObject({ code })
+  },
+)
 
-test('a late read of a holder that left before a call does not make the lock busy for it', async () => {
-  const fixture = new StoreFixture()
-  const peer = connectLocks(fixture, fixture.createBackend())
-  const lease = await fixture.runUntilSettled(peer.acquire('a'))
-  let hasConflicted = false
-  const backend = fixture.createBackend({}, (store) => ({
-    compareAndSet(write) {
-      hasConflicted = true
-      return withWriteConflicts(fixture, () => false)(store).compareAndSet!(write)
-    },
-    async read(name) {
-      const result = await store.read(name)
-      if (hasConflicted) await sleepFor(fixture.clock, 500)
-      return result
-    },
-  }))
-  const locks = connectLocks(fixture, backend)
-  const earlier = trackOutcome(locks.acquire('a', { wait: 800 }))
-  await fixture.time.advance(200)
-  await fixture.runUntilSettled(lease.release())
-  const later = trackOutcome(locks.acquire('a', { wait: 600 }))
-  await fixture.time.advance(2000)
-  expect(earlier.error).toMatchObject(TIMED_OUT)
-  expect(later.error).toMatchObject({ code: 'UNAVAILABLE' })
-})
+test.each([
+  { holder: 'readLock', code: 'UNAVAILABLE' },
+  { holder: 'writeLock', code: 'LOCK_BUSY' },
+] as const)(
+  'write conflicts end the wait of a reader behind a $holder with $code',
+  async ({ holder, code }) => {
+    const fixture = new StoreFixture()
+    const peer = connectLocks(fixture, fixture.createBackend()).readWriteLock('a')
+    await fixture.runUntilSettled(peer[holder]().acquire())
+    const backend = fixture.createBackend(
+      { latencyMs: 5 },
+      withWriteConflicts(fixture, () => false),
+    )
+    const reader = connectLocks(fixture, backend).readWriteLock('a').readLock()
+    const caller = trackOutcome(reader.acquire({ wait: 200 }))
+    await fixture.time.advance(1000)
+    expect(caller.error).toMatchObject({ code })
+  },
+)
 
 test('a document that the store deletes just before a write does not make a free lock busy', async () => {
   const fixture = new StoreFixture()
@@ -346,6 +347,28 @@ test.each([0, 150])(
     await fixture.time.advance(1000)
     expect(earlier.error).toMatchObject({ code: 'UNAVAILABLE' })
     expect(later.value).toEqual({ value: 'ran' })
+  },
+)
+
+test.each([
+  { holderCount: 1, code: 'UNAVAILABLE' },
+  { holderCount: 2, code: 'LOCK_BUSY' },
+])(
+  'the read for a caller that has left gives the next one $code if $holderCount of 2 permits are in use',
+  async ({ holderCount, code }) => {
+    const fixture = new StoreFixture()
+    const peer = connectLocks(fixture, fixture.createBackend()).semaphore('a', 2)
+    for (let count = 0; count < holderCount; count += 1)
+      await fixture.runUntilSettled(peer.acquire())
+    const backend = fixture.createBackend({}, (store) => ({
+      read: (name) => sleepFor(fixture.clock, 200).then(() => store.read(name)),
+    }))
+    const semaphore = connectLocks(fixture, backend).semaphore('a', 2)
+    trackOutcome(semaphore.acquire({ wait: 100 }))
+    await fixture.time.advance(50)
+    const next = trackOutcome(semaphore.acquire({ wait: 250 }))
+    await fixture.time.advance(1000)
+    expect(next.error).toMatchObject({ code })
   },
 )
 

@@ -77,9 +77,9 @@ export class Notifications {
       ?.queue?.findLast(({ fencingToken }) => fencingToken < request.fencingToken)
   }
 
-  /** Tells the client that a command for this name is slow although etcd is responding. */
-  reportContention(name: string, ageMs: number): void {
-    this.#listeners.emit({ type: 'contention', name, ageMs })
+  /** Tells the client that the queue has no room for an acquire that has no result yet. */
+  reportContention(name: string): void {
+    this.#listeners.emit({ type: 'contention', name, mustWait: true })
   }
 
   /**
