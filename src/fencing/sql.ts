@@ -18,7 +18,7 @@ import {
   formatCreateSchema,
   getPostgresNamespace,
 } from '../util/postgres-namespace.ts'
-import { checkFunction, checkOptionNames } from '../util/validate.ts'
+import { checkFunction, checkOneOf, checkOptionNames } from '../util/validate.ts'
 import type { PostgresFencingOptions } from './idle-timeout.ts'
 import { formatIdleTimeoutColumn, parseIdleTimeout, resolveIdleTimeoutMs } from './idle-timeout.ts'
 import type { Holder, ValidatedHolder } from './token-rule.ts'
@@ -236,10 +236,7 @@ export class SqlGuard {
   #isEngineCheckPending: boolean
 
   constructor(dialect: SqlDialect, options: SqlGuardOptions) {
-    if (!Object.hasOwn(DIALECTS, dialect))
-      throw new ArgumentTypeError(
-        `unknown dialect ${describeValue(dialect)}; expected one of: ${Object.keys(DIALECTS).join(', ')}`,
-      )
+    checkOneOf(dialect, Object.keys(DIALECTS), 'dialect')
     const { idleTimeoutMs, schemaName } = parseGuardOptions(dialect, options)
     if (dialect !== 'postgres' && idleTimeoutMs !== undefined)
       throw new ArgumentTypeError(

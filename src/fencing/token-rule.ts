@@ -13,7 +13,7 @@
  */
 import type { InternalLease, MultiLease } from '../core/lease/lease.ts'
 import type { Mode } from '../core/request/options.ts'
-import { checkName } from '../util/validate.ts'
+import { checkName, checkType } from '../util/validate.ts'
 import { ArgumentRangeError, ArgumentTypeError } from '../errors.ts'
 import { describeValue } from '../util/format.ts'
 
@@ -96,11 +96,8 @@ export function validateHolder(holder: Holder): ValidatedHolder {
   if ((holder as { readonly fencingTokens?: unknown }).fencingTokens && name === undefined)
     throw new ArgumentTypeError('this is a copy of a lease on several names; pass the lease itself')
   checkName(name, "the holder's name")
-  if (typeof prefix !== 'string')
-    throw new ArgumentTypeError(
-      `the holder's prefix is ${describeValue(prefix)}; ` +
-        "pass the prefix of the client that acquired the lock, or '' if it has none",
-    )
+  const expectedPrefix = "the prefix of the client that acquired the lock, or '' if it has none"
+  checkType(prefix, 'string', "the holder's prefix", expectedPrefix)
   if (prefix !== '') checkName(prefix, 'prefix')
   const fullName = prefix + name
   const fencingToken = parseFencingToken(holder.fencingToken)

@@ -23,13 +23,11 @@ import {
 } from '@opentelemetry/api'
 import type { AcquireFailure, Blocker, LockTrace, TracedCall } from '../core/request/lock-trace.ts'
 import { traceChannel } from '../core/request/lock-trace.ts'
-import { ArgumentTypeError } from '../errors.ts'
 import type { SuppressorRequest, TraceSuppressor } from '../runtime/async-context.ts'
 import { suppressorChannel } from '../runtime/async-context.ts'
 import { realRuntime } from '../runtime/runtime.ts'
-import { describeValue } from '../util/format.ts'
 import { Log } from '../util/log.ts'
-import { checkOptionNames } from '../util/validate.ts'
+import { checkOptionalBoolean, checkOptionNames } from '../util/validate.ts'
 import type { Labels, MeasureOptions, Samples } from './measures.ts'
 import { startRecordingMetrics, createMetricRecorders } from './measures.ts'
 import { subscribe } from './subscribe.ts'
@@ -76,8 +74,7 @@ export interface InstrumentOptions extends MeasureOptions {
 export function instrument(options: InstrumentOptions = {}): () => void {
   checkOptionNames(options, new Set(['group', 'locks', 'spans']))
   const { spans = true, ...measureOptions } = options
-  if (typeof spans !== 'boolean')
-    throw new ArgumentTypeError(`spans is ${describeValue(spans)}; pass true or false`)
+  checkOptionalBoolean(spans, 'spans')
   stopPreviousRecording()
   const meter = metrics.getMeter('holdfast')
   const callbackRemovers: (() => void)[] = []

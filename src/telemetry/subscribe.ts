@@ -1,8 +1,7 @@
 /** Typed access to the events that holdfast publishes on `node:diagnostics_channel`. */
 import type { HoldfastEvents } from '../core/lease/events.ts'
 import { channels } from '../core/lease/events.ts'
-import { ArgumentTypeError } from '../errors.ts'
-import { describeValue } from '../util/format.ts'
+import { checkFunction, checkOneOf } from '../util/validate.ts'
 
 /**
  * Calls `listener` for each event of one kind, from all clients in this process. Each event is also
@@ -42,13 +41,8 @@ export function subscribe<K extends keyof HoldfastEvents>(
   eventName: K,
   listener: (event: HoldfastEvents[K]) => void,
 ): () => void {
-  const eventNames = Object.keys(channels)
-  if (!eventNames.includes(eventName))
-    throw new ArgumentTypeError(
-      `unknown event ${describeValue(eventName)}; expected one of: ${eventNames.join(', ')}`,
-    )
-  if (typeof listener !== 'function')
-    throw new ArgumentTypeError(`listener is ${describeValue(listener)}; pass a function`)
+  checkOneOf(eventName, Object.keys(channels), 'event')
+  checkFunction(listener, 'subscribe')
   // The wrapper gives each subscription its own identity. It also drops the channel's second
   // argument, which a logger's method would take for the message.
   const handleMessage = (event: unknown): void => listener(event as HoldfastEvents[K])

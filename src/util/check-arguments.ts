@@ -6,13 +6,14 @@ import { checkOptionsObject } from './validate.ts'
 /** What a parameter takes. `'any'` leaves the check of the argument to the method. */
 type Parameter = 'name' | 'names' | 'limit' | 'options' | 'fn' | 'any'
 
-const DESCRIPTIONS = {
-  name: { subject: 'a name is', expected: 'a string' },
-  names: { subject: 'a name is', expected: 'a string' },
-  limit: { subject: 'limit is', expected: 'an integer' },
-  options: { subject: 'options are', expected: 'an object' },
-  fn: { subject: 'fn is', expected: 'a function' },
-} as const
+/** What each kind of parameter accepts, and how an error names it. */
+const PARAMETERS = {
+  name: { types: ['string'], subject: 'a name is', expected: 'a string' },
+  names: { types: ['string', 'array'], subject: 'a name is', expected: 'a string' },
+  limit: { types: ['number'], subject: 'limit is', expected: 'an integer' },
+  options: { types: ['object', 'undefined'], subject: 'options are', expected: 'an object' },
+  fn: { types: ['function'], subject: 'fn is', expected: 'a function' },
+}
 
 /**
  * Throws unless each argument has the type of its parameter. It does not check their values.
@@ -38,23 +39,9 @@ export function checkArguments(
 }
 
 function accepts(parameter: Parameter | undefined, value: unknown): boolean {
-  switch (parameter) {
-    case 'name':
-      return typeof value === 'string'
-    case 'names':
-      return typeof value === 'string' || Array.isArray(value)
-    case 'limit':
-      return typeof value === 'number'
-    case 'options':
-      return value === undefined || getType(value) === 'object'
-    case 'fn':
-      return typeof value === 'function'
-    case 'any':
-      return true
-    // A wrapper may forward an argument that its own caller has omitted.
-    case undefined:
-      return value === undefined
-  }
+  // A wrapper may forward an argument that its own caller has omitted.
+  if (parameter === undefined) return value === undefined
+  return parameter === 'any' || PARAMETERS[parameter].types.includes(getType(value))
 }
 
 function createUsageError(
@@ -64,7 +51,7 @@ function createUsageError(
 ): ArgumentTypeError {
   const [problem, ...otherProblems] = parameters.flatMap((parameter, index) => {
     if (parameter === 'any' || accepts(parameter, args[index])) return []
-    const { subject, expected } = DESCRIPTIONS[parameter]
+    const { subject, expected } = PARAMETERS[parameter]
     return `${subject} ${describeValue(args[index])}; pass ${expected}, as in ${usage}`
   })
   if (problem !== undefined && otherProblems.length === 0) return new ArgumentTypeError(problem)

@@ -4,17 +4,17 @@ import { ArgumentRangeError, ArgumentTypeError } from '../errors.ts'
 import type { Duration } from './duration.ts'
 import { getErrorMessage } from './error-info.ts'
 import { describeValue } from './format.ts'
-import { parseFiniteDuration } from './validate.ts'
+import { checkType, parseFiniteDuration } from './validate.ts'
 
 /** Enough to list every second and minute. Each record of a job stores the expression. */
 const MAX_CRON_LENGTH = 512
-const CRON_ADVICE = "pass a cron expression, such as '30 2 * * 1-5', '@daily' or '@every 35m'"
+const EXPECTED_CRON = "a cron expression, such as '30 2 * * 1-5', '@daily' or '@every 35m'"
 const INTERVAL_PREFIX = /^\s*@every\b/i
 /** The resolution of a cron expression, and of the times that operators see. */
 const MIN_INTERVAL_MS = 1000
 const INTERVAL_ADVICE =
   "an interval is one number with a unit (s, m, h or d), from 1s to 366d, such as '@every 90m'"
-const ZONE_ADVICE = "pass an IANA time zone, such as 'Europe/Berlin'"
+const EXPECTED_ZONE = "an IANA time zone, such as 'Europe/Berlin'"
 
 /**
  * A cron expression and the IANA time zone in which it is read. An interval has the zone `UTC`,
@@ -128,8 +128,7 @@ export function createCachedCalendar(schedule: Schedule): Calendar {
 }
 
 function parseCron(cron: unknown, timezone: string): Cron {
-  if (typeof cron !== 'string')
-    throw new ArgumentTypeError(`cron is ${describeValue(cron)}; ${CRON_ADVICE}`)
+  checkType(cron, 'string', 'cron', EXPECTED_CRON)
   try {
     // croner would take a string with a colon for a single date.
     if (cron.includes(':')) throw new Error('it is a time')
@@ -142,20 +141,17 @@ function parseCron(cron: unknown, timezone: string): Cron {
     const reason = getErrorMessage(cause)
       .replace(/.*\bparts\b.*/, 'it needs five or six fields, or a known name')
       .replaceAll(/^CronPattern: |\.$/g, '')
-    throw new ArgumentRangeError(`cron is ${describeValue(cron)} (${reason}); ${CRON_ADVICE}`, {
-      cause,
-    })
+    const message = `cron is ${describeValue(cron)} (${reason}); pass ${EXPECTED_CRON}`
+    throw new ArgumentRangeError(message, { cause })
   }
 }
 
 function checkTimeZone(timeZone: unknown): void {
-  if (typeof timeZone !== 'string')
-    throw new ArgumentTypeError(`timeZone is ${describeValue(timeZone)}; ${ZONE_ADVICE}`)
+  checkType(timeZone, 'string', 'timeZone', EXPECTED_ZONE)
   try {
     void new Intl.DateTimeFormat('en-US', { timeZone })
   } catch (cause) {
-    throw new ArgumentRangeError(`unknown time zone ${describeValue(timeZone)}; ${ZONE_ADVICE}`, {
-      cause,
-    })
+    const message = `unknown time zone ${describeValue(timeZone)}; pass ${EXPECTED_ZONE}`
+    throw new ArgumentRangeError(message, { cause })
   }
 }

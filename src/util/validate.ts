@@ -25,12 +25,34 @@ export function checkOptionsObject(options: unknown): asserts options is object 
     throw new ArgumentTypeError('options are an AbortSignal; pass an object, such as { signal }')
 }
 
+interface TypesByName {
+  string: string
+  bigint: bigint
+  boolean: boolean
+}
+
+/** Throws unless `value` has the type. `expected` completes the advice "pass …". */
+export function checkType<T extends keyof TypesByName>(
+  value: unknown,
+  type: T,
+  argumentName: string,
+  expected: string = `a ${type}`,
+): asserts value is TypesByName[T] {
+  if (typeof value !== type)
+    throw new ArgumentTypeError(`${argumentName} is ${describeValue(value)}; pass ${expected}`)
+}
+
+/** Throws unless `value` is one of the `choices`. */
+export function checkOneOf(value: unknown, choices: readonly unknown[], noun: string): void {
+  if (!choices.includes(value))
+    throw new ArgumentTypeError(
+      `unknown ${noun} ${describeValue(value)}; expected one of: ${choices.join(', ')}`,
+    )
+}
+
 /** Throws unless `name` is a valid lock name. */
 export function checkName(name: unknown, argumentName = 'a name'): asserts name is string {
-  if (typeof name !== 'string')
-    throw new ArgumentTypeError(
-      `${argumentName} is ${describeValue(name)}; pass a string, such as 'orders:42'`,
-    )
+  checkType(name, 'string', argumentName, "a string, such as 'orders:42'")
   if (name === '')
     throw new ArgumentTypeError(`${argumentName} is empty; use at least one character`)
   if (STRINGIFIED_OBJECT.test(name))
@@ -76,9 +98,9 @@ export function checkAbortSignal(signal: unknown): void {
 
 /** Throws unless `text` is `undefined`, or a string of at most `MAX_LABEL_LENGTH` characters. */
 export function checkOptionalString(text: unknown, argumentName: string): void {
-  if (text !== undefined && typeof text !== 'string')
-    throw new ArgumentTypeError(`${argumentName} is ${describeValue(text)}; pass a string`)
-  if (text !== undefined && text.length > MAX_LABEL_LENGTH)
+  if (text === undefined) return
+  checkType(text, 'string', argumentName)
+  if (text.length > MAX_LABEL_LENGTH)
     throw new ArgumentRangeError(
       `${argumentName} has ${text.length} characters; the limit is ${MAX_LABEL_LENGTH}`,
     )
@@ -86,8 +108,7 @@ export function checkOptionalString(text: unknown, argumentName: string): void {
 
 /** Throws unless `value` is `undefined` or a boolean. The string `'false'` would count as true. */
 export function checkOptionalBoolean(value: unknown, argumentName: string): void {
-  if (value !== undefined && typeof value !== 'boolean')
-    throw new ArgumentTypeError(`${argumentName} is ${describeValue(value)}; pass true or false`)
+  if (value !== undefined) checkType(value, 'boolean', argumentName, 'true or false')
 }
 
 /** Throws unless `fn` is a function. */

@@ -34,5 +34,5 @@ test("an event does not replace the name of pino's logger", async () => {
 
 test('a misspelled event and a missing listener are rejected', () => {
   expect(() => subscribe('lost' as never, () => {})).toThrow(/unknown event .*holdfast:lost/)
-  expect(() => subscribe('holdfast:lost', undefined as never)).toThrow('pass a function')
+  expect(() => subscribe('holdfast:lost', undefined as never)).toThrow('needs a function')
 })

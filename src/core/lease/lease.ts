@@ -1,6 +1,5 @@
 /** The lease handle that the application receives, with its abort signal and listeners. */
 import { AsyncLocalStorage } from 'node:async_hooks'
-import { ArgumentTypeError } from '../../errors.ts'
 import type { LeaseLostError } from '../../errors.ts'
 import type { AsyncContext } from '../../runtime/async-context.ts'
 import { backgroundContext } from '../../runtime/async-context.ts'
@@ -9,10 +8,9 @@ import type { Timing } from '../../runtime/timing.ts'
 import { DeadlineController, onAbort } from '../../util/abort.ts'
 import { checkArguments } from '../../util/check-arguments.ts'
 import type { Duration } from '../../util/duration.ts'
-import { describeValue } from '../../util/format.ts'
 import { toJsonRecord } from '../../util/json.ts'
 import type { Log } from '../../util/log.ts'
-import { parseFiniteDuration } from '../../util/validate.ts'
+import { checkOneOf, parseFiniteDuration } from '../../util/validate.ts'
 import type { HoldfastEvents, LeaseEventFields } from './events.ts'
 import { emit, unboundedHoldChannel } from './events.ts'
 import type {
@@ -274,13 +272,13 @@ type LeaseEventListener = (detail?: string) => void
 /** Reports a lost lease. It may be called several times for one loss. */
 export type LossReporter = (lease: LeaseHandle, loss: LeaseLostError) => void
 
-const LEASE_EVENTS: ReadonlySet<LeaseEvent> = new Set([
+const LEASE_EVENTS: readonly LeaseEvent[] = [
   'held',
   'suspended',
   'lost',
   'released',
   'release-requested',
-])
+]
 
 let lastLeaseId = 0
 
@@ -462,10 +460,7 @@ export class LeaseHandle extends BaseLeaseHandle implements Lease, InternalLease
 
   on(event: LeaseEvent, listener: LeaseEventListener): () => void {
     checkArguments(arguments, ['any', 'fn'], "lease.on('lost', fn)")
-    if (!LEASE_EVENTS.has(event))
-      throw new ArgumentTypeError(
-        `unknown event ${describeValue(event)}; expected one of: ${[...LEASE_EVENTS].join(', ')}`,
-      )
+    checkOneOf(event, LEASE_EVENTS, 'event')
     // Call the listener in the async context that registered it, with the same enclosing locks and
     // `AsyncLocalStorage` values, and not in the context of whatever triggered the event.
     const runInContext = AsyncLocalStorage.snapshot()
