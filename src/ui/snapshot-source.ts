@@ -2,6 +2,7 @@ import type { Admin } from '../admin/admin.ts'
 import { describeUnlistedLocks, listRecentForceReleases, withoutRetries } from '../admin/admin.ts'
 import { getWorseStatus, needsAttention } from '../admin/statuses.ts'
 import type { QueueKind } from '../core/request/options.ts'
+import { describeOwner } from '../core/request/owner-info.ts'
 import type { Runtime } from '../runtime/runtime.ts'
 import { escapeControlChars, formatCount, formatElapsed } from '../util/format.ts'
 import { formatCommand } from '../util/shell.ts'
@@ -9,7 +10,7 @@ import type { DashboardSnapshot, JobRow, LockRow, PageQuery } from './api-types.
 import { ReadThrottle } from './read-throttle.ts'
 import { RowCache } from './row-cache.ts'
 import type { CommandTarget } from './rows.ts'
-import { describeOwner, toJobRow, toLockRows } from './rows.ts'
+import { toJobRow, toLockRows } from './rows.ts'
 import { selectJobs, selectLocks } from './select-rows.ts'
 
 const MAX_LOCKS = 10_000

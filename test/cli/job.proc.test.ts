@@ -108,7 +108,7 @@ describe('--cron', () => {
       new RegExp(`^  last success  ${TIMESTAMP_PATTERN} .*\n.*\n +started .* by ${owner}$`, 'm'),
     )
     expect(showOutput).toContain(`  schedule      @daily (${NOON_ZONE})\n`)
-    expect(showOutput).toContain(`  next          ${dueAt.replace('.000', '')} (in `)
+    expect(showOutput).toContain(`  next          at ${dueAt.replace('.000', '')} (in `)
     const triggerArgs = /^ +run now +holdfast (.+)$/m.exec(showOutput)![1]!.split(' ')
     expect(await sandbox.start([...triggerArgs, '--wait', '0.1']).ended).toMatchObject({
       code: 0,
@@ -146,7 +146,7 @@ describe('--cron', () => {
       new RegExp(`^ +paused +${pause}$`, 'm'),
     )
     const resumeArgs = /^x is paused. To resume it: holdfast (.+)$/m.exec(stdout)![1]!.split(' ')
-    expect((await sandbox.start(resumeArgs).ended).stdout).toMatch(/^x is resumed; next: \d{4}-/)
+    expect((await sandbox.start(resumeArgs).ended).stdout).toMatch(/^x is resumed; next: at \d{4}-/)
     expect(JSON.parse((await sandbox.start([...resumeArgs, '--json']).ended).stdout)).toMatchObject(
       {
         name: 'x',

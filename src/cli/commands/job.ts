@@ -1,6 +1,7 @@
 /** `holdfast job pause|resume|trigger|remove NAME`: the operations on a scheduled job. */
+import { describeNextStep } from '../../admin/next-step.ts'
 import { assessJob } from '../../admin/status.ts'
-import { formatOwner } from '../../core/request/owner-info.ts'
+import { describeOwner, formatOwner } from '../../core/request/owner-info.ts'
 import type { Locks } from '../../locks.ts'
 import { getDependencies } from '../../locks.ts'
 import { triggerJob, waitForTriggeredAttempt } from '../../jobs/operations.ts'
@@ -15,7 +16,7 @@ import { withoutRetries } from '../../admin/admin.ts'
 import type { CliCommand } from '../args.ts'
 import { COMMON_OPTIONS, DURATION_HELP, defineCommand } from '../args.ts'
 import type { ExitStatus } from '../exit.ts'
-import { describeNextStep, formatInstant, suggestJobCommand, toJobJson } from '../format-job.ts'
+import { formatInstant, formatPlanned, suggestJobCommand, toJobJson } from '../format-job.ts'
 import { warnIfDefaultBackend, withLockClient } from '../open-client.ts'
 import { logInfo, printResult } from '../output.ts'
 import { checkNameIsNotToken } from '../token.ts'
@@ -66,7 +67,7 @@ export const jobResume: CliCommand = defineCommand({
     operate(url, name, async (locks) => {
       const wasPaused = await locks.admin.resumeJob(name)
       const job = await tryInspect(locks, name)
-      const nextStep = job ? `; next: ${describeNextStep(job)}` : ''
+      const nextStep = job ? `; next: ${describeNextStep(job, formatPlanned)}` : ''
       return { text: `${wasPaused ? 'is resumed' : 'was not paused'}${nextStep}`, job, wasPaused }
     }),
 })
@@ -103,7 +104,7 @@ export const jobTrigger: CliCommand = defineCommand({
       const job = await tryInspect(locks, name)
       if (!record) return { text: describeUnstartedTrigger(job), job, started: null }
       const { finishedAt: _, error, ...started } = toJobAttempt(record)
-      const where = formatOwner(started.owner) ?? 'an unknown client'
+      const where = describeOwner(started.owner)
       const run = `attempt ${started.attempt} for ${formatInstant(started.scheduledAt)}`
       const failure =
         record.type === 'failed' ? `, and has failed (${describeJobFailure({ error })})` : ''

@@ -1,7 +1,7 @@
 /** `holdfast ls [PREFIX]`: prints the locks that have holders or waiters, and the jobs. */
 import { stripControlChars, formatElapsed, formatLimits, formatPermits } from '../../util/format.ts'
 import type { Participant } from '../../core/request/owner-info.ts'
-import { isDetachedOwner, isForeignOwner } from '../../core/request/owner-info.ts'
+import { describeOwner, isDetachedOwner, isForeignOwner } from '../../core/request/owner-info.ts'
 import type { LockStatus } from '../../admin/admin.ts'
 import { describeUnlistedLocks } from '../../admin/admin.ts'
 import type { AssessedLock } from '../../admin/status.ts'
@@ -21,7 +21,6 @@ import {
   describeDeadlock,
   describeDetachedLease,
   describeUnresponsiveHolders,
-  formatParticipantOwner,
   formatStatus,
   suggestReleaseCommand,
   toLockJson,
@@ -157,7 +156,7 @@ function createRows(queue: AssessedLock): string[][] {
     const isForeign = isForeignOwner(holder.owner)
     return [
       ...(index === 0 ? [name, status] : ['', '']),
-      [formatParticipantOwner(holder), ...getHolderTags(queue, holder)].join(', '),
+      [describeOwner(holder.owner), ...getHolderTags(queue, holder)].join(', '),
       isForeign ? '?' : formatElapsed(holder.heldMs ?? holder.ageMs),
       index === 0 ? waitersCell : '',
       formatLeaseCell(holder),

@@ -202,7 +202,7 @@ export function readPermits({ permits = 0, limit = 0 }: Permits): Permits {
 
 const OWNER_TO_STRING_DESCRIPTOR = {
   value(this: Partial<OwnerInfo>): string {
-    return formatOwner(this) ?? 'an unknown client'
+    return describeOwner(this)
   },
 }
 
@@ -247,6 +247,11 @@ export function formatOwner(owner: Partial<OwnerInfo>): string | undefined {
     label.length > MAX_SHOWN_LABEL_LENGTH ? `${label.slice(0, MAX_SHOWN_LABEL_LENGTH)}…` : label
   if (!hostAndPid) return shownLabel || undefined
   return shownLabel ? `${hostAndPid} (${shownLabel})` : hostAndPid
+}
+
+/** Formats an owner like {@link formatOwner}, or says that it is unknown. */
+export function describeOwner(owner: Partial<OwnerInfo>): string {
+  return formatOwner(owner) ?? 'an unknown client'
 }
 
 /**

@@ -1,7 +1,7 @@
 /** Describes a job in words, for its row and for its panel. */
 import { formatDuration, formatElapsed } from '../../util/format.ts'
 import { MINUTE_MS } from '../../util/time-units.ts'
-import type { JobRow, PageJobAttempt, PageJobOperation } from '../api-types.ts'
+import type { PageJobAttempt, PageJobOperation } from '../api-types.ts'
 import { page } from './state.ts'
 
 /** Formats the time of a past event. It is in the future if a clock is wrong. */
@@ -34,14 +34,7 @@ export function describeOperation({ requestedAt, owner, reason }: PageJobOperati
   return [`${formatAge(requestedAt)} by ${owner}`, reason].filter(Boolean).join(': ')
 }
 
-/** Says what a job does next, as in `attempt 2 of 3 at 14:05`, `gave up until 15:00` or `paused`. */
-export function describeNextStep(job: JobRow): string {
-  const { pendingTrigger, pause, nextRetry, hasGivenUp, nextAt } = job
-  if (pendingTrigger) return 'triggered, not started yet'
-  if (pause) return 'paused'
-  if (nextRetry)
-    return `attempt ${nextRetry.attempt} of ${nextRetry.maxAttempts} at ${formatDayAndTime(nextRetry.at)}`
-  if (nextAt === undefined) return ''
-  if (hasGivenUp) return `gave up until ${formatDayAndTime(nextAt)}`
-  return nextAt > page.readAt ? `in ${formatElapsed(nextAt - page.readAt)}` : 'due now'
+/** Formats the time until a planned event. */
+export function formatPlanned(at: number): string {
+  return at > page.readAt ? `in ${formatElapsed(at - page.readAt)}` : 'now'
 }

@@ -1,12 +1,13 @@
 /** The totals, and the tables of locks, jobs and elections. */
 import type { ComponentChildren, JSX } from 'preact'
+import { describeNextStep } from '../../admin/next-step.ts'
 import { formatCount, formatElapsed } from '../../util/format.ts'
 import { MINUTE_MS } from '../../util/time-units.ts'
 import type { DashboardSnapshot, JobRow, LockRow, Row } from '../api-types.ts'
 import { DEFAULT_ORDER } from '../api-types.ts'
 import { JobButtons } from './actions.tsx'
 import { Badge, Command, Link, RowLink, formatWaiterCount } from './components.tsx'
-import { describeNextStep, formatAge, formatRunTime } from './job-text.ts'
+import { formatAge, formatPlanned, formatRunTime } from './job-text.ts'
 import { getQuery } from './state.ts'
 import type { Column } from './table.tsx'
 import { Table } from './table.tsx'
@@ -56,7 +57,7 @@ function renderHoldTime(
 function renderNextRun(job: JobRow): JSX.Element {
   const { currentRun, pause } = job
   const note = currentRun ? `current run began ${formatAge(currentRun.startedAt)}` : pause?.reason
-  return withNote(describeNextStep(job), note)
+  return withNote(describeNextStep(job, formatPlanned), note)
 }
 
 const NAME: Column<LockRow> = { label: 'Name', order: 'name', render: renderLockName }
