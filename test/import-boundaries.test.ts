@@ -166,7 +166,7 @@ test.each([
   ['backends/redis/drivers/ioredis', '../topology/sentinel.ts'],
   ['backends/redis/topology/sentinel', '../drivers/ioredis.ts'],
   ['telemetry/slow-acquire', '../admin/admin.ts'],
-  ['jobs/status', '../admin/force-release.ts'],
+  ['jobs/status', '../admin/health-checker.ts'],
   ['primitives/election', '../jobs/log.ts'],
   ['primitives/election', '../telemetry/otel.ts'],
   ['backends/file/index', '../memory/index.ts'],

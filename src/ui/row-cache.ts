@@ -1,5 +1,5 @@
 import type { Runtime } from '../runtime/runtime.ts'
-import { getErrorCode, getErrorMessage } from '../util/error-info.ts'
+import { getErrorMessage } from '../util/error-info.ts'
 
 /** The rows of one table, as they were last read from the server. */
 export class RowCache<T> {
@@ -8,8 +8,6 @@ export class RowCache<T> {
   readAt: number | undefined
   /** Why the last read failed, if it did. */
   error: string | undefined
-  /** Whether the last read failed because of an outage. */
-  isUnavailable = false
   readonly #runtime: Runtime
   readonly #getTtlMs: (readMs: number) => number
   readonly #read: () => Promise<readonly T[]>
@@ -35,13 +33,8 @@ export class RowCache<T> {
 
   /** Reads again if the TTL has passed. Calls must not overlap. Never rejects. */
   async refresh(): Promise<void> {
-    if (this.#runtime.monotonicMs() >= this.#expiresAt) await this.load()
-  }
-
-  /** Like `refresh`, but reads in any case. */
-  async load(): Promise<void> {
     const startedAt = this.#runtime.monotonicMs()
-    this.isUnavailable = false
+    if (startedAt < this.#expiresAt) return
     this.#updates = []
     try {
       this.rows = await this.#read()
@@ -50,7 +43,6 @@ export class RowCache<T> {
       this.error = undefined
     } catch (error) {
       this.error = getErrorMessage(error)
-      this.isUnavailable = getErrorCode(error) === 'UNAVAILABLE'
     }
     this.#updates = undefined
     const endedAt = this.#runtime.monotonicMs()

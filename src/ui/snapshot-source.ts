@@ -1,10 +1,10 @@
 import type { Admin } from '../admin/admin.ts'
-import { describeUnlistedLocks, listRecentForceReleases, withoutRetries } from '../admin/admin.ts'
+import { describeUnlistedLocks, withoutRetries } from '../admin/admin.ts'
 import { getWorseStatus, needsAttention } from '../admin/statuses.ts'
 import type { QueueKind } from '../core/request/options.ts'
-import { describeOwner } from '../core/request/owner-info.ts'
 import type { Runtime } from '../runtime/runtime.ts'
-import { escapeControlChars, formatCount, formatElapsed } from '../util/format.ts'
+import { getErrorCode, getErrorMessage } from '../util/error-info.ts'
+import { formatCount, formatElapsed } from '../util/format.ts'
 import { formatCommand } from '../util/shell.ts'
 import type { DashboardSnapshot, JobRow, LockRow, PageQuery } from './api-types.ts'
 import { ReadThrottle } from './read-throttle.ts'
@@ -16,10 +16,8 @@ import { selectJobs, selectLocks } from './select-rows.ts'
 const MAX_LOCKS = 10_000
 const MAX_JOBS = 1000
 const MAX_ACTIVE_JOBS = 20
-const MAX_FORCE_RELEASES = 3
 /** Listing jobs takes one request for each, so not every reading includes them. */
 const getJobsTtlMs = (readMs: number): number => Math.min(Math.max(10_000, 20 * readMs), 30_000)
-const FORCE_RELEASES_TTL_MS = 10_000
 /**
  * The page warns of a longer pause between two readings. A crashed holder is overdue for half of
  * its TTL, so with the default TTL, the page could then miss it.
@@ -48,7 +46,6 @@ export class SnapshotSource {
   readonly #throttle: ReadThrottle
   readonly #locks: RowCache<LockRow>
   readonly #jobs: RowCache<JobRow>
-  readonly #forceReleases: RowCache<string>
 
   constructor(retryingAdmin: Admin, options: SourceOptions) {
     // Retries would hide an outage, and the throttle would take their time for load on the server.
@@ -68,17 +65,6 @@ export class SnapshotSource {
     )
     this.#jobs = new RowCache(runtime, getJobsTtlMs, async () =>
       (await take(admin.listJobs(), MAX_JOBS)).map(toJobRow),
-    )
-    this.#forceReleases = new RowCache(
-      runtime,
-      () => FORCE_RELEASES_TTL_MS,
-      async () =>
-        (await listRecentForceReleases(admin))
-          .slice(-MAX_FORCE_RELEASES)
-          .map(
-            ({ name, owner }) =>
-              `${describeOwner(owner)} recently sent a force release for ${escapeControlChars(name)}.`,
-          ),
     )
   }
 
@@ -138,16 +124,21 @@ export class SnapshotSource {
     }
   }
 
-  /** Reads the force releases, which takes one small request. */
+  /** Inspects one name, which takes one small request. Any reply shows that the server is up. */
   async #ping(): Promise<boolean> {
-    await this.#forceReleases.load()
-    if (!this.#forceReleases.isUnavailable) return true
-    this.#locks.error = this.#forceReleases.error
-    return false
+    try {
+      await this.#admin.inspect('ping')
+      return true
+    } catch (error) {
+      // The listing that follows reports any other error.
+      if (getErrorCode(error) !== 'UNAVAILABLE') return true
+      this.#locks.error = getErrorMessage(error)
+      return false
+    }
   }
 
   async #readServer(): Promise<boolean> {
-    await Promise.all([this.#locks, this.#jobs, this.#forceReleases].map((each) => each.refresh()))
+    await Promise.all([this.#locks.refresh(), this.#jobs.refresh()])
     if (this.#locks.error) return false
     await Promise.all(this.#findActiveJobs().map((name) => this.rereadJob(name)))
     return true
@@ -167,7 +158,7 @@ export class SnapshotSource {
   }
 
   #getNotices(): string[] {
-    const notices = [...this.#forceReleases.rows]
+    const notices: string[] = []
     if (this.#throttle.pauseMs > SLOW_PAUSE_MS) notices.push(this.#describeSlowReading())
     if (this.#jobs.error) notices.push(`The jobs cannot be read: ${this.#jobs.error}`)
     else if (this.#isStale(this.#jobs.ageMs, STALE_MARGIN_MS.jobs))

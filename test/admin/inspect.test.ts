@@ -1,5 +1,4 @@
 import { expect, test } from 'vitest'
-import { listRecentForceReleases } from '../../src/admin/admin.ts'
 import { bindCommands } from '../harness/helpers/commands.ts'
 import { trackOutcome, createWorld } from '../harness/helpers/world.ts'
 
@@ -95,19 +94,9 @@ test('forceRelease ends a lease by its fencing token, and its holder detects tha
   expect(await peer.locks.admin.forceRelease('a', lease.fencingToken - 1n)).toBe(false)
   expect(await peer.locks.admin.forceRelease('a', lease.fencingToken)).toBe(true)
   expect(await peer.locks.admin.forceRelease('a', lease.fencingToken)).toBe(false)
-  const [forceRelease] = (await listRecentForceReleases(locks.admin)).filter(
-    ({ fencingToken }) => fencingToken === lease.fencingToken,
-  )
-  expect(forceRelease).toMatchObject({
-    kind: 'lock',
-    name: 'a',
-    owner: { host: expect.any(String) as string },
-  })
   await time.advance(10_001)
   expect(lease.state).toBe('lost')
   expect(next.value?.state).toBe('held')
-  await time.advance(60_000)
-  expect(await listRecentForceReleases(locks.admin)).toEqual([])
 })
 
 test('every read times out on an unresponsive server', async () => {

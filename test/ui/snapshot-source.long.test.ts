@@ -253,15 +253,6 @@ test('a release shows at once, and an older listing does not undo it', async () 
   expect((await readAfter(4000)).locks.count).toBe(0)
 })
 
-test('a force release is named only under its own prefix', async () => {
-  const { peer, read } = setUp({ prefix: 'shop:' })
-  for (const name of ['shop:a', 'bank:b'])
-    await peer.admin.forceRelease(name, (await peer.acquire(name)).fencingToken)
-  expect((await read()).notices).toEqual([
-    expect.stringMatching(/^web-1 .* force release for a\.$/),
-  ])
-})
-
 test('a row shows when more callers may be waiting locally', async () => {
   const { peer, readAfter } = setUp()
   for (let count = 0; count < 50; count += 1) void peer.acquire('hot')

@@ -86,11 +86,6 @@ export interface OwnerMetadata extends OwnerInfo {
    * those holders, separated by spaces.
    */
   readonly releaseTargets?: string
-  /**
-   * Set if this entry is the audit record of a force release: the fencing token and queue name of
-   * the removed request, as in `4711 lock:deploy`.
-   */
-  readonly forceReleaseTarget?: string
   /** If set, the holder renews as often as if its lease had this TTL instead of `ttlMs`. */
   readonly renewalTtlMs?: number
   /**

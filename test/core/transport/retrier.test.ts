@@ -1,6 +1,5 @@
 /** How long calls outlast an outage. `backends/restart.proc.test.ts` has each method on real servers. */
 import { expect, test } from 'vitest'
-import { listRecentForceReleases } from '../../../src/admin/admin.ts'
 import type { Backend, Command } from '../../../src/contract.ts'
 import { BackendError, StaleFencingTokenError } from '../../../src/errors.ts'
 import type { Locks } from '../../../src/index.ts'
@@ -152,26 +151,10 @@ test('a release whose first copy has worked says that the lease has ended, and n
   loseReplyOf(0)
   await expect(time.runUntilSettled(locks.release('a', token))).rejects.toMatchObject(unknown)
   const { fencingToken } = await locks.acquire('a', DETACHED)
-  // The audit record is written first.
-  loseReplyOf(1)
+  loseReplyOf(0)
   await expect(
     time.runUntilSettled(locks.admin.forceRelease('a', fencingToken)),
   ).rejects.toMatchObject(unknown)
-})
-
-test('a force release that was retried has one audit record', async () => {
-  const { time, locks, server, restart } = setUp()
-  const { fencingToken } = await locks.acquire('a', DETACHED)
-  restart()
-  expect(await time.runUntilSettled(locks.admin.forceRelease('a', fencingToken))).toBe(true)
-  expect(await listRecentForceReleases(locks.admin)).toHaveLength(1)
-  // A later attempt must not write a record again that an earlier one has released.
-  const released = new Set<string>()
-  const revivals = server.received.filter((command) => {
-    if (command.op === 'release') released.add(command.ref.ownerToken)
-    return command.op === 'acquire' && released.has(command.request.ownerToken)
-  })
-  expect(revivals).toEqual([])
 })
 
 test('a job and its trigger each run once, whichever reply a restart loses', async () => {

@@ -1,7 +1,6 @@
 /** Corrupts replies, and runs a workload in which only results and holdfast's errors may occur. */
 import { inspect } from 'node:util'
 import { expect } from 'vitest'
-import { listRecentForceReleases } from '../../../src/admin/admin.ts'
 import { HoldfastError } from '../../../src/errors.ts'
 import type { Locks } from '../../../src/locks.ts'
 
@@ -80,7 +79,6 @@ export async function expectResultsOrHoldfastErrors(locks: Locks, wait: number):
     locks.semaphore('c', 2).run({ wait }, () => {}),
     useDetachedLease(),
     inspectAndForceRelease(),
-    listRecentForceReleases(locks.admin),
     locks.admin.inspectJob('a'),
     locks.ping(),
     locks.admin.diagnose(),
