@@ -168,7 +168,8 @@ test.for([
 test.for([4000, 60_000])('polling hides no broken watch with a TTL of %i ms', async (ttlMs) => {
   const stores = new StoreFixture()
   const fixture: BackendFixture = {
-    createBackend: () => stores.createBackend({}, () => ({ watch: () => () => {} })),
+    createBackend: () =>
+      stores.createBackend({}, () => ({ watch: (_name, onChange) => (onChange(), () => {}) })),
     advance: (ms) => stores.time.advance(ms),
     runUntilSettled: (work) => stores.runUntilSettled(work),
   }

@@ -163,7 +163,6 @@ describe.skipIf(isMissing).concurrent('kubernetes', () => {
         const holder = await open(context, config).acquire(name)
         const waiting = locks.acquire(name)
         await waitForWaiter(locks, name)
-        await context.expect.poll(() => store.watch === undefined).toBe(verb === 'watch')
         await holder.release()
         await waiting
         const findWarning = async () =>

@@ -9,8 +9,9 @@ const REOPEN_DELAY_MS = 1000
  * ends or fails, waiters poll once, and the stream is opened again after a second.
  *
  * @param follow - Opens the stream of the document `name`, calls `onChange` as `Store.watch` does,
- *   and ends when `signal` aborts. Resolves to `true` at the end of the stream, or to `false` if
- *   the store cannot watch, as without a permission. Waiters then poll from that time on.
+ *   and ends when `signal` aborts. Resolves to `true` at the end of the stream. If the store
+ *   cannot watch, as without a permission, it resolves to `false` without calling `onChange`. No
+ *   stream is opened after that, and waiters keep polling.
  * @returns The store's `watch` method.
  * @throws `TypeError` if `follow` is not a function.
  *
@@ -21,9 +22,10 @@ const REOPEN_DELAY_MS = 1000
  * export const watch = createWatch(async (name, onChange, signal) => {
  *   const url = `https://kv.example/changes/${encodeURIComponent(name)}`
  *   const { status, body } = await fetch(url, { signal })
+ *   if (status === 403) return false
  *   onChange()
  *   await body?.pipeTo(new WritableStream({ write: () => onChange() }))
- *   return status !== 403
+ *   return true
  * })
  * ```
  */
@@ -35,15 +37,16 @@ export function createWatch(
   ) => Promise<boolean>,
 ): NonNullable<Store['watch']> {
   checkFunction(follow, 'createWatch')
-  return function watch(this: Store, name, onChange) {
+  let isRefused = false
+  return (name, onChange) => {
     const controller = new AbortController()
     const { signal } = controller
     const keepOpen = async (): Promise<void> => {
-      while (!signal.aborted && this.watch) {
+      while (!isRefused && !signal.aborted) {
         // The waiter's polls and renewals report a persistent error.
         const canWatch = await follow(name, onChange, signal).catch(() => true)
-        if (!canWatch) delete this.watch
-        if (signal.aborted) return
+        isRefused ||= !canWatch
+        if (isRefused || signal.aborted) return
         onChange()
         await new Promise<void>((resolve) => realRuntime.after(REOPEN_DELAY_MS, resolve))
       }

@@ -66,6 +66,8 @@ export class WaiterMonitor implements PollTarget {
   readonly #deferredUpdates: SummaryUpdate[] = []
   #pollTimer: Timer | undefined
   #unwatch: (() => void) | undefined
+  /** Whether the store has confirmed the watch, by reporting to it. */
+  #isWatchActive = false
   #isClosed = false
 
   constructor(options: WaiterMonitorOptions, document: MonitoredDocument, cache: DocumentCache) {
@@ -198,17 +200,23 @@ export class WaiterMonitor implements PollTarget {
       poller.cancel(this)
       this.#unwatch?.()
       this.#unwatch = undefined
+      this.#isWatchActive = false
       return
     }
-    const poll: ChangeListener = (summary, document) => {
-      if (summary !== undefined) this.handleSummary({ summary, document })
-      else if (this.hasWaiters) poller.requestSummary(this)
+    const poll = (): void => {
+      if (this.hasWaiters) poller.requestSummary(this)
+    }
+    const onChange: ChangeListener = (summary, document) => {
+      this.#isWatchActive = this.hasWaiters
+      if (summary === undefined) poll()
+      else this.handleSummary({ summary, document })
     }
     const aheadCount = this.waitersAheadCount
     // Each change notification adds load on the store and on every watching client.
-    if (aheadCount <= MAX_WATCH_POSITION) this.#unwatch ??= store.watch?.(this.name, poll)
-    const isWatching = store.watch && this.#unwatch
-    const delayMs = isWatching ? POLL_WHILE_WATCHING_MS : this.#getPollIntervalMs(aheadCount)
+    if (aheadCount <= MAX_WATCH_POSITION) this.#unwatch ??= store.watch?.(this.name, onChange)
+    const delayMs = this.#isWatchActive
+      ? POLL_WHILE_WATCHING_MS
+      : this.#getPollIntervalMs(aheadCount)
     const { minPollIntervalMs = 0 } = store
     this.#pollTimer = runtime.after(Math.max(delayMs, minPollIntervalMs), () => {
       // If polls are rationed, a round in flight counts as one. Its end restarts this timer.

@@ -298,6 +298,7 @@ class MongoStore implements PooledStore {
   /** The most recent change stream that became active. */
   #stream: { close(): Promise<void> } | undefined
   #isChangeStreamLoopRunning = false
+  #hasChangeStreams = true
 
   #disconnectListener = (): void => {}
   /**
@@ -558,14 +559,11 @@ class MongoStore implements PooledStore {
     })
   }
 
-  /**
-   * All watchers share one change stream. If the server does not support change streams, this
-   * method is deleted and waiters poll.
-   */
-  watch?: NonNullable<PooledStore['watch']> = (name, onChange) => {
+  /** All watchers share one change stream. Until it is active, waiters poll. */
+  watch(name: string, onChange: ChangeListener): () => void {
     this.#watchers.set(name, onChange)
-    if (this.#isChangeStreamLoopRunning) onChange()
-    else void this.#followChanges()
+    if (!this.#isChangeStreamLoopRunning) void this.#followChanges()
+    else if (this.#stream) onChange()
     return () => void this.#watchers.delete(name)
   }
 
@@ -613,7 +611,7 @@ class MongoStore implements PooledStore {
   /** Keeps a change stream open while there are watchers. */
   async #followChanges(): Promise<void> {
     this.#isChangeStreamLoopRunning = true
-    while (this.watch && this.#watchers.size > 0) {
+    while (this.#hasChangeStreams && this.#watchers.size > 0) {
       try {
         await this.#track(
           this.#connections.useForStream(({ collection }) => this.#readStream(collection)),
@@ -621,9 +619,10 @@ class MongoStore implements PooledStore {
       } catch (error) {
         // If the very first stream is rejected, as on a standalone server, fall back to polling.
         // All other errors are treated as transient.
-        if (!this.#stream && (error as BackendError).code !== 'UNAVAILABLE') delete this.watch
+        if (!this.#stream && (error as BackendError).code !== 'UNAVAILABLE')
+          this.#hasChangeStreams = false
         else await new Promise<void>((resolve) => realRuntime.after(STREAM_RETRY_MS, resolve))
-        this.#notifyWatchers()
+        if (this.#stream) this.#notifyWatchers()
       }
     }
     this.#isChangeStreamLoopRunning = false

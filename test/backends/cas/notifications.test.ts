@@ -32,6 +32,36 @@ test('a waiter reads 50 times a second at first, and twice a second while the sa
   expect(isNotified).toBe(true)
 })
 
+test('a waiter polls until its watch has reported, each time that it opens one', async () => {
+  const fixture = new StoreFixture()
+  let reads = 0
+  let report: (() => void) | undefined
+  const waiter = fixture.createBackend({}, (store) => ({
+    read: (name) => {
+      reads += 1
+      return store.read(name)
+    },
+    watch: (_name, onChange) => {
+      report = onChange
+      return () => {}
+    },
+  }))
+  const longLease = { ttlMs: 3_600_000, waiterTtlMs: 3_600_000, blocking: true }
+  await fixture.acquire(fixture.createBackend(), fixture.createRequest(longLease))
+  const readsWithinSecond = async (): Promise<number> => {
+    reads = 0
+    await fixture.time.advance(1000)
+    return reads
+  }
+  for (const request of [fixture.createRequest(longLease), fixture.createRequest(longLease)]) {
+    await fixture.acquire(waiter, request)
+    expect(await readsWithinSecond()).toBeGreaterThan(10)
+    report!()
+    expect(await readsWithinSecond()).toBe(1)
+    await fixture.release(waiter, request)
+  }
+})
+
 test('a waiter behind another one reads less than once a second while the same holder stays', async () => {
   const fixture = new StoreFixture()
   let reads = 0
