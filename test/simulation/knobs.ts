@@ -70,8 +70,8 @@ export const TIME_KNOBS: KnobTable = {
   // The shortest leases leave no time for a read before each renewal.
   'backends/cas/document-cache.ts': { CACHE_TTL_MS: [300, 1000] },
   'backends/etcd/grpc/watches.ts': { STREAM_IDLE_MS: [1, 50] },
+  'backends/etcd/index.ts': { CONTENTION_TTL_MS: [50] },
   'backends/etcd/notifications/queue-cache.ts': { CACHE_IDLE_MS: [1, 50] },
-  'backends/etcd/requests/contended-names.ts': { REMEMBER_MS: [50] },
   'core/request/owner-info.ts': { LONG_HOLD_MS: [100] },
   'core/wait/limit-monitor.ts': { READ_INTERVAL_MS: [200] },
   'entries/config.ts': { SLOW_ACQUIRE_AFTER_MS: [100], SLOW_ACQUIRE_INTERVAL_MS: [300] },

@@ -19,10 +19,10 @@ import { closedError } from '../shared/errors.ts'
 import { throwUnknownCommand } from '../../util/command.ts'
 import { CommandOrdering } from '../engine/command-ordering.ts'
 import { LeaseClock } from '../../runtime/lease-clock.ts'
+import { ExpiringSet } from '../../util/expiring-set.ts'
 import { inspectMany } from '../shared/inspect-many.ts'
 import { EtcdClient } from './grpc/client.ts'
 import { checkWritable, diagnose } from './diagnose.ts'
-import { ContendedNames } from './requests/contended-names.ts'
 import { LocalRequests } from './requests/requests.ts'
 import { toEtcdBackendError } from './grpc/errors.ts'
 import type { KeyPrefixes } from './key-space.ts'
@@ -44,6 +44,8 @@ export function createEtcdBackend(options: EtcdOptions, log?: Log): EtcdBackend 
 
 /** The number of keys that `list` scans per range request, before it inspects their queues. */
 const LIST_PAGE_SIZE = 100
+/** After this time, an earlier wait says little about the next request for that name. */
+const CONTENTION_TTL_MS = 3000
 
 export class EtcdBackend implements Backend {
   readonly kind = 'etcd'
@@ -71,7 +73,7 @@ export class EtcdBackend implements Backend {
     this.#layout = layout
     this.#queues = queues
     this.#notifications = notifications
-    const contendedNames = new ContendedNames(clock)
+    const contendedNames = new ExpiringSet(runtime, CONTENTION_TTL_MS)
     const services = { layout, queues, leases, notifications, contendedNames }
     this.#requests = new LocalRequests({ ...services, clock, runtime })
   }

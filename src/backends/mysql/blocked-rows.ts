@@ -1,11 +1,12 @@
 import { BackendError } from '../../errors.ts'
 import { realRuntime } from '../../runtime/runtime.ts'
 import { getErrorCode } from '../../util/error-info.ts'
+import { ExpiringSet } from '../../util/expiring-set.ts'
+import { createSerialExecutor } from '../shared/serial-executor.ts'
 import { LOCK_WAIT_TIMEOUT_SECONDS } from './pool.ts'
 
 /** How long a row counts as blocked after a lock wait timeout, unless a statement on it succeeds. */
 const BLOCKED_TTL_MS = 30_000
-const MAX_BLOCKED_ROWS = 1000
 /** An upper bound on a lock wait. MySQL checks the limit only once a second. */
 const MAX_LOCK_WAIT_MS = (LOCK_WAIT_TIMEOUT_SECONDS + 2) * 1000
 
@@ -22,10 +23,8 @@ export function isLockWaitTimeout(error: unknown): boolean {
  */
 export class BlockedRows {
   readonly #timeoutMs: number
-  /** Until when each row counts as blocked, by lock name, earliest first. */
-  readonly #blockedUntil = new Map<string, number>()
-  /** Resolves when the last statement in the serial queue has finished. */
-  #queueTail: Promise<unknown> = Promise.resolve()
+  readonly #blockedNames = new ExpiringSet(realRuntime, BLOCKED_TTL_MS)
+  readonly #serialize = createSerialExecutor()
 
   /**
    * @param requestTimeoutMs - A statement is retried for half of this time while its row stays
@@ -36,11 +35,7 @@ export class BlockedRows {
   }
 
   add(name: string): void {
-    this.#blockedUntil.delete(name)
-    this.#blockedUntil.set(name, realRuntime.monotonicMs() + BLOCKED_TTL_MS)
-    if (this.#blockedUntil.size <= MAX_BLOCKED_ROWS) return
-    const [oldest = name] = this.#blockedUntil.keys()
-    this.#blockedUntil.delete(oldest)
+    this.#blockedNames.add(name)
   }
 
   /**
@@ -59,8 +54,9 @@ export class BlockedRows {
     }
     for (;;) {
       try {
-        const reply = await (this.#isBlocked(name) ? this.runSerially(sendUnlessLate) : send(0))
-        this.#blockedUntil.delete(name)
+        const isBlocked = this.#blockedNames.has(name)
+        const reply = await (isBlocked ? this.runSerially(sendUnlessLate) : send(0))
+        this.#blockedNames.delete(name)
         return reply
       } catch (error) {
         if (!isLockWaitTimeout(error)) throw error
@@ -71,14 +67,6 @@ export class BlockedRows {
 
   /** Runs a statement that is likely to wait for a row lock, after all earlier such statements. */
   runSerially<T>(send: Send<T>): Promise<T> {
-    const result = this.#queueTail.then(() => send(MAX_LOCK_WAIT_MS))
-    // The caller receives the error through `result`.
-    this.#queueTail = result.catch(() => {})
-    return result
-  }
-
-  #isBlocked(name: string): boolean {
-    const blockedUntil = this.#blockedUntil.get(name)
-    return blockedUntil !== undefined && realRuntime.monotonicMs() < blockedUntil
+    return this.#serialize(() => send(MAX_LOCK_WAIT_MS))
   }
 }

@@ -20,6 +20,7 @@ import { TCP_KEEP_ALIVE_MS, SERVER_SOCKET_OPTIONS } from '../shared/connection-m
 import { getErrorCode, getErrorMessage } from '../../util/error-info.ts'
 import { isWorkerd } from '../../runtime/is-workerd.ts'
 import { realRuntime } from '../../runtime/runtime.ts'
+import { createSerialExecutor } from '../shared/serial-executor.ts'
 import { findPassword } from './pgpass.ts'
 import type {
   Connection,
@@ -33,7 +34,6 @@ import { UNCONFIRMED_COMMIT_MESSAGE, toPostgresBackendError } from './errors.ts'
 import type { PostgresJsInternals } from './postgres-js.ts'
 import { openPostgresJs, readPostgresJsLocation } from './postgres-js.ts'
 import { assertWritable } from './primary.ts'
-import { createSerialExecutor } from './serialize.ts'
 import type { PostgresLocation } from './url.ts'
 import { findSchemaName } from './url.ts'
 

@@ -11,6 +11,7 @@ import { isIP } from 'node:net'
 import { connect as encrypt } from 'node:tls'
 import type postgres from 'postgres'
 import { BackendError } from '../../errors.ts'
+import { createSerialExecutor } from '../shared/serial-executor.ts'
 import type {
   Connection,
   ConnectionOptions,
@@ -20,7 +21,6 @@ import type {
 } from './client.ts'
 import { CommitMonitor } from './commit-monitor.ts'
 import { UNCONFIRMED_COMMIT_MESSAGE } from './errors.ts'
-import { createSerialExecutor } from './serialize.ts'
 import type { PgSettings, PostgresLocation } from './url.ts'
 import { VERIFY_FULL, getTlsAttempts } from './url.ts'
 
