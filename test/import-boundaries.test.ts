@@ -18,9 +18,7 @@ const ETCD_BASE = `${BASE}|${SHARED}|backends/etcd/key-space`
 const REDIS_BASE = `${BASE}|${ENGINE}|${SHARED}|backends/redis/(?:errors|url)`
 /** Only `drivers/index.ts` imports the adapters. */
 const REDIS_DRIVERS = 'backends/redis/drivers/(?:clients|connection|index|load-driver|options)'
-/** The warnings that primitives report. The rest of telemetry/ is built on the public events. */
-const REPORTERS = 'telemetry/(?:deadlock-detector|slow-acquire)'
-const FEATURES = `core/.*|admin/.*|${REPORTERS}|primitives/.*|jobs/.*`
+const FEATURES = 'core/.*|admin/.*|primitives/.*|jobs/.*'
 const LIBRARY = `${BASE}|${ENGINE}|${FEATURES}|${BACKENDS}|telemetry/subscribe|http-status|index|locks|entries/(?:api|config|connect|create-connect|entry-point)`
 
 /**
@@ -37,8 +35,7 @@ const RULES: readonly (readonly [files: RegExp, imports: string])[] = [
   [/^core\//, `${BASE}|core/.*`],
   [/^admin\/(?:admin|status)$/, `${BASE}|${FEATURES}`],
   [/^admin\//, `${BASE}|core/.*`],
-  [new RegExp(`^${REPORTERS}$`), `${BASE}|core/.*`],
-  [/^(?:primitives|jobs)\//, `${BASE}|core/.*|${REPORTERS}|primitives/.*`],
+  [/^(?:primitives|jobs)\//, `${BASE}|core/.*|primitives/.*`],
   [/^backends\/(?:mysql\/|mongodb\/|file\/network-fs)/, `${BASE}|backends/(?:shared|cas)/.*`],
   [/^backends\/etcd\/key-space$/, 'nothing'],
   [/^backends\/etcd\/grpc\//, ETCD_BASE],
@@ -158,17 +155,18 @@ test.each([
   ['core/lease/lease', '../wait/acquire.ts'],
   ['core/transport/dispatcher', '../lease/releaser.ts'],
   ['core/shutdown', './wait/acquire.ts'],
-  ['telemetry/deadlock-detector', '../primitives/mutex.ts'],
+  ['core/deadlock-detector', '../primitives/mutex.ts'],
   ['backends/etcd/grpc/watches', '../queue/keys.ts'],
   ['backends/etcd/queue/queues', '../notifications/key-watch.ts'],
   ['backends/etcd/notifications/key-watch', '../requests/positions.ts'],
   ['backends/etcd/requests/appender', '../index.ts'],
   ['backends/redis/drivers/ioredis', '../topology/sentinel.ts'],
   ['backends/redis/topology/sentinel', '../drivers/ioredis.ts'],
-  ['telemetry/slow-acquire', '../admin/admin.ts'],
+  ['core/slow-acquire', '../admin/admin.ts'],
   ['jobs/status', '../admin/health-checker.ts'],
   ['primitives/election', '../jobs/log.ts'],
   ['primitives/election', '../telemetry/otel.ts'],
+  ['jobs/coordinator', '../telemetry/subscribe.ts'],
   ['backends/file/index', '../memory/index.ts'],
   ['fencing/redis', '../backends/redis/queue/notifications.ts'],
   ['backends/engine/lock-table', 'node:path'],

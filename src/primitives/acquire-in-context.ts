@@ -4,7 +4,6 @@
  * possible self-deadlock.
  */
 import { LockBusyError, isRefusedTry } from '../errors.ts'
-import { describeSelfDeadlock } from '../telemetry/deadlock-detector.ts'
 import type { LockFrame } from '../core/lock-context.ts'
 import { getEnclosingLocks } from '../core/lock-context.ts'
 import { acquireTracingChannel } from '../core/lease/events.ts'
@@ -14,6 +13,7 @@ import type { Client } from '../core/client.ts'
 import type { Caller } from '../core/wait/acquisition.ts'
 import type { OwnerInfo } from '../core/request/owner-info.ts'
 import { traceChannel } from '../core/request/lock-trace.ts'
+import { describeSelfDeadlock } from '../core/deadlock-detector.ts'
 import { traceAcquisition } from './trace-acquisition.ts'
 
 /** What a primitive adds to the description of its caller. */

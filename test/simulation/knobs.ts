@@ -61,7 +61,7 @@ export const COUNT_KNOBS: KnobTable = {
   'core/wait/wait-cause.ts': { MIN_OVERLOAD_WAITERS: [1] },
   'jobs/coordinator.ts': { MAX_SERVED_TRIGGERS: [1] },
   'primitives/multi-acquisition.ts': { MIN_LOOKAHEAD: [3] },
-  'telemetry/deadlock-detector.ts': { SEARCH_LIMIT: [2] },
+  'core/deadlock-detector.ts': { SEARCH_LIMIT: [2] },
 }
 
 /** Long schedules cross these thresholds too, but rarely in the middle of a race. */

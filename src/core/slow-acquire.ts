@@ -6,19 +6,19 @@ import { addMs, msBetween } from '../runtime/instant.ts'
 import type { TimerHandle } from '../runtime/timer-queue.ts'
 import type { Runtime } from '../runtime/runtime.ts'
 import { findDeadlock } from './deadlock-detector.ts'
-import type { HoldfastEvents } from '../core/lease/events.ts'
-import { channels, emit } from '../core/lease/events.ts'
-import type { Participant } from '../core/request/owner-info.ts'
-import { countWaiters, toParticipant } from '../core/inspect.ts'
-import type { Client } from '../core/client.ts'
+import type { HoldfastEvents } from './lease/events.ts'
+import { channels, emit } from './lease/events.ts'
+import type { Participant } from './request/owner-info.ts'
+import { countWaiters, toParticipant } from './inspect.ts'
+import type { Client } from './client.ts'
 import { stripControlChars, formatOrdinal, formatElapsed } from '../util/format.ts'
-import type { Acquisition } from '../core/wait/acquisition.ts'
+import type { Acquisition } from './wait/acquisition.ts'
 import {
   PARENT_PROCESS_LOCK,
   isDetachedOwner,
   isForeignOwner,
   describeOverdueHolder,
-} from '../core/request/owner-info.ts'
+} from './request/owner-info.ts'
 import { WarningLimiter } from '../util/warning-limiter.ts'
 
 type WaitReport = Omit<HoldfastEvents['holdfast:slow-acquire'], 'lockName' | 'kind' | 'waitedMs'>

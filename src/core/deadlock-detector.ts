@@ -6,20 +6,16 @@
  */
 import { readAncestorPids } from '../runtime/procfs.ts'
 import { realRuntime } from '../runtime/runtime.ts'
-import { getEnclosingLocks } from '../core/lock-context.ts'
-import type { LeaseHandle } from '../core/lease/lease.ts'
-import type { Participant } from '../core/request/owner-info.ts'
-import { inspectQueue } from '../core/inspect.ts'
-import type { ResolvedOptions } from '../core/request/options.ts'
-import { QUEUE_KINDS } from '../core/request/options.ts'
-import type { Client } from '../core/client.ts'
-import type { OwnerMetadata, ParentLock } from '../core/request/owner-info.ts'
-import {
-  PARENT_PROCESS_LOCK,
-  decodeOwnerInfo,
-  isDetachedOwner,
-} from '../core/request/owner-info.ts'
-import { FAIL_FAST } from '../core/transport/retrier.ts'
+import { getEnclosingLocks } from './lock-context.ts'
+import type { LeaseHandle } from './lease/lease.ts'
+import type { Participant } from './request/owner-info.ts'
+import { inspectQueue } from './inspect.ts'
+import type { ResolvedOptions } from './request/options.ts'
+import { QUEUE_KINDS } from './request/options.ts'
+import type { Client } from './client.ts'
+import type { OwnerMetadata, ParentLock } from './request/owner-info.ts'
+import { PARENT_PROCESS_LOCK, decodeOwnerInfo, isDetachedOwner } from './request/owner-info.ts'
+import { FAIL_FAST } from './transport/retrier.ts'
 
 /**
  * Bounds the deadlock search: the most locks that it visits, and waiters that it reads per lock.
