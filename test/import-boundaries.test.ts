@@ -78,7 +78,7 @@ const PACKAGES: Readonly<Record<string, string>> = {
   'backends/redis/drivers/load-driver': 'ioredis|redis',
   'cli/supervisor/task': 'cross-spawn',
   'stores/kubernetes/kubeconfig': '@kubernetes/client-node',
-  'util/cron': 'croner',
+  'jobs/cron': 'croner',
   'runtime/runtime': 'bun:ffi',
 }
 

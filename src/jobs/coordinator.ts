@@ -27,8 +27,6 @@ import type { TimeoutInstant } from '../runtime/instant.ts'
 import { addMs, DISTANT_PAST, msBetween } from '../runtime/instant.ts'
 import { onAbort } from '../util/abort.ts'
 import { isTimeout } from '../util/backoff.ts'
-import type { Calendar, Period, Schedule } from '../util/cron.ts'
-import { createCachedCalendar, resolveSchedule } from '../util/cron.ts'
 import { getErrorCode, getErrorMessage, isLockBusyError } from '../util/error-info.ts'
 import { formatElapsed } from '../util/format.ts'
 import { checkOptionalBoolean } from '../util/validate.ts'
@@ -60,6 +58,8 @@ import type { JobLockMetadata } from './status.ts'
 import { OVERDUE_SHARE, readHolder, toJobRun } from './status.ts'
 import type { JobOptions, JobSkip } from './types.ts'
 import { WarningLimiter } from '../util/warning-limiter.ts'
+import type { Calendar, Period, Schedule } from './cron.ts'
+import { createCachedCalendar, resolveSchedule } from './cron.ts'
 
 /** An external trigger that is this early waits for its occurrence, instead of skipping. */
 const MAX_EARLY_MS = 5000

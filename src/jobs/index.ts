@@ -5,6 +5,7 @@
  * | ---------------- | ------------------------------------------------------- |
  * | `scheduler.ts`   | when a started job makes an attempt                     |
  * | `coordinator.ts` | whether an attempt may begin, for every kind of trigger |
+ * | `cron.ts`        | the occurrences of a schedule                           |
  * | `claim.ts`       | the outcome of one attempt                              |
  * | `log.ts`         | the records on the server, which `records.ts` defines   |
  * | `status.ts`      | what operators see                                      |

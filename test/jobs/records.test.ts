@@ -3,7 +3,7 @@ import fc from 'fast-check'
 import { expect, test } from 'vitest'
 import type { AttemptRecord, JobRecord } from '../../src/jobs/records.ts'
 import { selectObsolete, summarize } from '../../src/jobs/records.ts'
-import { createCachedCalendar } from '../../src/util/cron.ts'
+import { createCachedCalendar } from '../../src/jobs/cron.ts'
 
 const SCHEDULE = { cron: '@hourly', timeZone: 'UTC' }
 const SCHEDULED_AT = Date.UTC(2026, 0, 1)

@@ -1,6 +1,6 @@
 import fc from 'fast-check'
 import { expect, test } from 'vitest'
-import { createCalendar } from '../../src/util/cron.ts'
+import { createCalendar } from '../../src/jobs/cron.ts'
 import { SEED } from '../harness/helpers/settings.ts'
 
 const format = (at: number): string => new Date(at).toISOString().slice(0, 16)

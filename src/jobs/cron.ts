@@ -1,10 +1,10 @@
 /** Divides time into periods, each from one occurrence of a schedule to the next. */
 import { Cron } from 'croner'
 import { ArgumentRangeError, ArgumentTypeError } from '../errors.ts'
-import type { Duration } from './duration.ts'
-import { getErrorMessage } from './error-info.ts'
-import { describeValue } from './format.ts'
-import { checkType, parseFiniteDuration } from './validate.ts'
+import type { Duration } from '../util/duration.ts'
+import { getErrorMessage } from '../util/error-info.ts'
+import { describeValue } from '../util/format.ts'
+import { checkType, parseFiniteDuration } from '../util/validate.ts'
 
 /** Enough to list every second and minute. Each record of a job stores the expression. */
 const MAX_CRON_LENGTH = 512

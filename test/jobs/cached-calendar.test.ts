@@ -1,5 +1,5 @@
 import { expect, test } from 'vitest'
-import { createCachedCalendar, createCalendar } from '../../src/util/cron.ts'
+import { createCachedCalendar, createCalendar } from '../../src/jobs/cron.ts'
 
 test('a cached calendar agrees with an uncached one, whatever other callers have asked', () => {
   const schedules = ['@hourly', '30 2 * * 1-5'].flatMap((cron) =>
