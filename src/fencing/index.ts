@@ -1,13 +1,13 @@
 /**
  * Fencing for the resources that a lock protects. A guard, such as `postgresGuard`, rejects the
- * reads and writes of a holder whose fencing token is stale. A condition, such as `etcdCondition`,
+ * reads and writes of a holder whose fencing token is stale. A condition, such as `etcdConditions`,
  * makes a transaction on the lock's own server succeed only until that server frees the lock.
  *
  * @module holdfast/fencing
  */
 export type { IoRedisLike, NodeRedisLike, RedisLike } from '../backends/redis/drivers/clients.ts'
 export type { Mode } from '../core/request/options.ts'
-export { etcdCondition, etcdConditions } from './etcd.ts'
+export { etcdConditions } from './etcd.ts'
 export type { EtcdCondition } from './etcd.ts'
 export type { PostgresFencingOptions } from './idle-timeout.ts'
 export { redisGuard } from './redis.ts'

@@ -164,7 +164,7 @@ describe('llms.txt', () => {
     expect([
       ...findAll(text, /\blocks\.(\w+)/g).filter((name) => !(name in locks)),
       ...findAll(text, /\b(?:lease|term)\.(\w+)/g).filter((name) => !(name in lease)),
-      ...findAll(text, /`(\w+(?=\()|\w+Guard|\w+Condition)/g).filter(
+      ...findAll(text, /`(\w+(?=\()|\w+Guard|\w+Conditions)/g).filter(
         (name) => !exported.includes(name),
       ),
       ...findAll(text, /'(holdfast:[\w-]+)'/g).filter((name) => !(name in channels)),

@@ -2,7 +2,7 @@
 import fc from 'fast-check'
 import { expect, test } from 'vitest'
 import type { Lease, Locks, MultiLease } from '../../../src/index.ts'
-import { etcdCondition, etcdConditions } from '../../../src/fencing/index.ts'
+import { etcdConditions } from '../../../src/fencing/index.ts'
 import { Etcd, connectWithLongTimeout } from '../../harness/servers/etcd.ts'
 import { closeAfterFile, closeAfterTest } from '../../harness/helpers/cleanup.ts'
 
@@ -36,28 +36,28 @@ async function write(
 test('a transaction writes while the lease is held, and nothing afterwards', async () => {
   const locks = connectLocks()
   const lease = await locks.acquire('account')
-  const condition = etcdCondition(lease)
-  expect(await write('70', condition)).toBe(true)
+  const conditions = etcdConditions(lease)
+  expect(await write('70', ...conditions)).toBe(true)
   await lease.release()
   const next = await locks.acquire('account')
-  expect(await write('40', condition)).toBe(false)
+  expect(await write('40', ...conditions)).toBe(false)
   expect(await cluster.etcdctl(['get', 'balance', '--print-value-only'])).toBe('70')
-  expect(await write('60', etcdCondition(next))).toBe(true)
+  expect(await write('60', ...etcdConditions(next))).toBe(true)
   await next.release()
-  expect(() => etcdCondition(lease)).toThrow(expect.objectContaining({ code: 'LEASE_LOST' }))
+  expect(() => etcdConditions(lease)).toThrow(expect.objectContaining({ code: 'LEASE_LOST' }))
 })
 
 test('the condition works for a promoted waiter, and for each of many concurrent locks', async () => {
   const locks = connectLocks()
   const names = Array.from({ length: 10 }, (_, index) => `many:${index}`)
   const leases = await Promise.all(names.map((name) => locks.acquire(name)))
-  expect(new Set(leases.map((lease) => etcdCondition(lease).key)).size).toBe(10)
+  expect(new Set(leases.map((lease) => etcdConditions(lease)[0]!.key)).size).toBe(10)
   const waiting = locks.acquire('many:3')
   await expect.poll(async () => (await locks.admin.inspect('many:3'))?.waiters.length).toBe(1)
   await leases[3]!.release()
   const lease = await waiting
-  expect(await write('1', etcdCondition(lease))).toBe(true)
-  expect(await write('2', etcdCondition(leases[4]!))).toBe(true)
+  expect(await write('1', ...etcdConditions(lease))).toBe(true)
+  expect(await write('2', ...etcdConditions(leases[4]!))).toBe(true)
   await locks.admin.forceRelease('many:3', lease.fencingToken)
   await expect.poll(() => lease.state).toBe('lost')
   await Promise.all(leases.map((held) => held.release()))
@@ -66,7 +66,7 @@ test('the condition works for a promoted waiter, and for each of many concurrent
 test('the condition of a permit ends with that permit, although others share its revision', async () => {
   const semaphore = connectLocks().semaphore('permits', 3)
   const leases = await Promise.all([1, 2, 3].map(() => semaphore.acquire()))
-  const conditions = leases.map((lease) => etcdCondition(lease))
+  const conditions = leases.flatMap((lease) => etcdConditions(lease))
   await leases[1]!.release()
   const results = await Promise.all(conditions.map((condition) => write('1', condition)))
   expect(results).toEqual([true, false, true])
@@ -76,7 +76,6 @@ test.each([0, 1])('a lease on two names writes nothing once name %i is lost', as
   const names = [`from:${index}`, `to:${index}`]
   const locks = connectLocks()
   const lease = await locks.acquire(names)
-  expect(() => etcdCondition(lease as never)).toThrow('use etcdConditions')
   const conditions = etcdConditions(lease)
   expect(await write('70', ...conditions)).toBe(true)
   await locks.admin.forceRelease(names[index]!, lease.fencingTokens.get(names[index]!)!)

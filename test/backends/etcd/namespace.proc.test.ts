@@ -1,7 +1,7 @@
 /** A user whose role may use only the keys under one prefix. */
 import { expect, test } from 'vitest'
 import { Etcd, connectWithLongTimeout } from '../../harness/servers/etcd.ts'
-import { etcdCondition } from '../../../src/fencing/index.ts'
+import { etcdConditions } from '../../../src/fencing/index.ts'
 import { closeAfterFile, closeAfterTest } from '../../harness/helpers/cleanup.ts'
 import { expectEverythingWorks, expectSeparateNamespaces } from '../expect-namespaces.ts'
 
@@ -44,8 +44,8 @@ test('conditions name keys of the namespace, and lockPrefix stays a full path', 
   const semaphore = locks.semaphore('permits', 2)
   const leases = await Promise.all([locks.acquire('a'), semaphore.acquire(), semaphore.acquire()])
   expect(new Set(leases.slice(1).map(({ fencingToken }) => fencingToken)).size).toBe(2)
-  expect(etcdCondition(leases[0]).key).toMatch(/^shop\/locks\/a\//)
-  for (const { key, createRevision } of leases.map(etcdCondition)) {
+  expect(etcdConditions(leases[0])[0]!.key).toMatch(/^shop\/locks\/a\//)
+  for (const { key, createRevision } of leases.flatMap(etcdConditions)) {
     const fields = await etcd.etcdctl(['--user=shop:secret', 'get', key, '--write-out=fields'])
     expect(fields).toContain(`"CreateRevision" : ${createRevision}\n`)
   }
