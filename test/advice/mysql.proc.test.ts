@@ -124,6 +124,14 @@ describe.skipIf(DatabaseServer.isMissing(SECURED_MARIADB))('mysql', () => {
       await readFinding(getUrl(), 'set its timeout to hours')
       await query(`SET GLOBAL rpl_semi_sync_master_timeout = ${2 * 3_600_000}`)
       await expectFixed(getUrl(), 'asynchronous')
+
+      // With this setting, the primary grants locks that no replica has.
+      await query('SET GLOBAL rpl_semi_sync_master_wait_no_slave = OFF')
+      await queryMysql(replica.port, 'STOP SLAVE IO_THREAD')
+      await expect.poll(() => readFindings(getUrl())).toContain('too few semi-synchronous replicas')
+      await queryMysql(replica.port, 'START SLAVE IO_THREAD')
+      await expect.poll(() => readFindings(getUrl())).not.toContain('semi-synchronous')
+      await expectLock(getUrl())
       await query('SET GLOBAL rpl_semi_sync_master_enabled = OFF')
     },
   )

@@ -104,14 +104,13 @@ class Link {
 function createRedisClient(link: Link, isCluster = false): RedisConnectionFactory {
   const info = [
     ...['redis_version:8.0.0', 'role:master', 'maxmemory_policy:noeviction'],
-    ...['connected_slaves:1', 'min_slaves_good_slaves:1', `cluster_enabled:${Number(isCluster)}`],
+    ...['connected_slaves:1', `cluster_enabled:${Number(isCluster)}`],
   ].join('\r\n')
   const getSlotOwner = (): string => link.damageSometimes('primary:6379')
   const replies: Record<string, unknown> = {
     INFO: info,
     TIME: ['1767225600', '0'],
     WAIT: 1,
-    'CONFIG GET': ['min-replicas-to-write', '1'],
     'SENTINEL REPLICAS': [['ip', 'replica', 'port', '6379']],
     'SENTINEL MASTER': ['config-epoch', '1', 'flags', 'master'],
     'SENTINEL GET-MASTER-ADDR-BY-NAME': ['primary', '6379'],

@@ -8,7 +8,6 @@ import {
   namespaceDiagnostic,
   okDiagnostic,
 } from '../shared/diagnostics.ts'
-import { diagnoseRedundancy, getMajority } from '../shared/redundancy.ts'
 import { diagnoseWithTrialLock } from '../shared/trial-lock.ts'
 import { realRuntime } from '../../runtime/runtime.ts'
 import type { EtcdClient } from './grpc/client.ts'
@@ -28,8 +27,6 @@ const MIN_SAFE_PATCH_BY_MINOR: Readonly<Record<number, number>> = { 4: 42, 5: 28
 const MAX_REVISIONS_WITHOUT_COMPACTION = 10_000
 /** A cluster that is compacted gets a warning if it still keeps this many revisions. */
 const MAX_KEPT_REVISIONS = 1_000_000
-/** A member that takes longer than this to connect and reply counts as down. */
-const MEMBER_TIMEOUT_MS = 1500
 
 const NO_LEADER_MESSAGE =
   'this member has no Raft leader, so it cannot grant or renew locks; find the failed members with `etcdctl endpoint status` and the --endpoints of all members, and restore a quorum'
@@ -59,7 +56,6 @@ export async function diagnose(
     ...memberDiagnostics,
     namespaceDiagnostic(`${layout.describePrefixes()} of ${client.endpointUrls.join(', ')}`),
     okDiagnostic('leader', 'this member has a leader'),
-    ...(await checkMembers(client)),
     ...errors.map((alarm) => errorDiagnostic('alarm', `${alarm}${formatAlarmAdvice(alarm)}`)),
     ...(await checkCompaction(client, layout, header?.revision ?? 0)),
     ...missingPermissions,
@@ -78,28 +74,6 @@ export async function checkWritable(client: EtcdClient): Promise<void> {
   if (alarm === undefined) return
   const code = alarm.includes('NOSPACE') ? 'STORE_FULL' : 'UNAVAILABLE'
   throw new BackendError(code, `etcd: ${alarm.trim()}${formatAlarmAdvice(alarm)}`)
-}
-
-/** etcd does not report which members are down, so ask each of them. */
-async function checkMembers(client: EtcdClient): Promise<Diagnostic[]> {
-  // A proxy may not list the members. The trial lock reports any error that affects locks.
-  const { members } = await client.call('MemberList', {}).catch(() => ({ members: [] }))
-  const voters = members.filter(({ isLearner }) => !isLearner)
-  if (voters.length < 2) return []
-  const liveIds = await client.findLiveMembers(
-    voters.flatMap(({ clientUrls }) => clientUrls),
-    MEMBER_TIMEOUT_MS,
-  )
-  const liveCount = voters.filter(({ id }) => liveIds.has(id)).length
-  const requiredCount = getMajority(voters.length)
-  return diagnoseRedundancy({
-    members: 'voting members',
-    // There is a leader, so a majority is up. If fewer reply, their addresses are private.
-    availableCount: liveCount < requiredCount ? voters.length : liveCount,
-    requiredCount,
-    advice:
-      'start the members that `etcdctl endpoint health --cluster` reports as down, and run at least three',
-  })
 }
 
 /** etcd does not report its compaction settings, so check whether an old revision is readable. */

@@ -1,12 +1,9 @@
 /** Checks whether the locks on a MongoDB deployment survive the failure of a server. */
-import type { ServerDescription } from 'mongodb'
 import type { Diagnostic } from '../../contract.ts'
 import { warningDiagnostic, namespaceDiagnostic, okDiagnostic } from '../shared/diagnostics.ts'
-import type { ReplicaSetMembers } from './redundancy.ts'
-import { diagnoseReplicaSet } from './redundancy.ts'
 
 /** The fields of the `hello` reply that describe the deployment. */
-export interface Topology extends ReplicaSetMembers {
+export interface Topology {
   /** `'isdbgrid'` if the server is a mongos router of a sharded cluster. */
   readonly msg?: string
   readonly setName?: string
@@ -15,23 +12,12 @@ export interface Topology extends ReplicaSetMembers {
 const SINGLE_SERVER_MESSAGE =
   'this is a single server; its locks are lost if it fails. Use a replica set'
 
-/**
- * @param namespace - Describes the collection, its database and the servers.
- * @param getServer - Returns the driver's view of a member.
- */
-export async function diagnose(
-  namespace: string,
-  { msg, setName, ...members }: Topology,
-  getServer: (address: string) => ServerDescription | undefined,
-): Promise<Diagnostic[]> {
+/** @param namespace - Describes the collection, its database and the servers. */
+export function diagnose(namespace: string, { msg, setName }: Topology): Diagnostic[] {
   const collection = namespaceDiagnostic(namespace)
   if (msg === 'isdbgrid')
     return [collection, okDiagnostic('cluster', 'sharded; each lock is on one shard')]
   if (setName === undefined)
     return [collection, warningDiagnostic('failover', SINGLE_SERVER_MESSAGE)]
-  return [
-    collection,
-    okDiagnostic('replica set', setName),
-    ...(await diagnoseReplicaSet(members, getServer)),
-  ]
+  return [collection, okDiagnostic('replica set', setName)]
 }

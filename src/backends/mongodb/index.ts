@@ -572,7 +572,7 @@ class MongoStore implements PooledStore {
       const hello = await this.#sendHelloAndUpdateClockOffset(db)
       const servers = [...this.#servers.keys()].toSorted().join(', ')
       const namespace = `the collection "${collectionName}" in the database "${db.databaseName}" of ${servers}`
-      return diagnose(namespace, hello, (address) => this.#servers.get(address))
+      return diagnose(namespace, hello)
     })
   }
 

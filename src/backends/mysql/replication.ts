@@ -3,7 +3,6 @@ import type { Diagnostic } from '../../contract.ts'
 import { BackendError } from '../../errors.ts'
 import { getErrorCode } from '../../util/error-info.ts'
 import { warningDiagnostic, errorDiagnostic } from '../shared/diagnostics.ts'
-import { diagnoseRedundancy, getMajority } from '../shared/redundancy.ts'
 import type { Query } from './table.ts'
 
 type Row = Readonly<Record<string, unknown>>
@@ -26,6 +25,8 @@ export const READ_ONLY_MESSAGE =
   'this server is a replica, or read-only. If this persists, use the URL of the primary. If this is the primary, turn off read_only'
 const HIDDEN_REPLICAS_MESSAGE =
   'this user cannot see whether there are replicas, and a failover to an asynchronous one can lose the newest locks; check by hand, or run doctor as a user with the privilege PROCESS'
+const MISSING_REPLICAS_MESSAGE =
+  'too few semi-synchronous replicas are connected, so locks either stop, or can be lost in a failover; start the replicas, with semi-synchronous replication enabled'
 const BINLOG_EXCLUDES_DATABASE_MESSAGE =
   'the binary log excludes this database, so its locks are not replicated; change binlog_do_db or binlog_ignore_db'
 
@@ -52,26 +53,17 @@ export async function diagnoseReplication(query: Query): Promise<Diagnostic[]> {
     variables.find((row) => name.test(String(row['Variable_name'])))?.['Value']
   const getVariable = (suffix: string): unknown =>
     getValue(new RegExp(`_(?:master|source)_${suffix}$`))
-  // The size includes arbitrators, and leaves out the nodes that are down.
-  const galeraSize = Number(getValue(/^wsrep_cluster_size$/))
-  if (galeraSize > 0)
-    return diagnoseRedundancy({
-      members: 'Galera nodes',
-      availableCount: galeraSize,
-      requiredCount: getMajority(galeraSize),
-      advice: 'run at least three nodes, or two and an arbitrator (garbd)',
-    })
+  // Galera replicates synchronously.
+  if (Number(getValue(/^wsrep_cluster_size$/)) > 0) return []
   if (getVariable('enabled') === 'ON') {
     const timeoutMs = Number(getVariable('timeout'))
     const message = `semi-synchronous replication becomes asynchronous after ${timeoutMs} ms, and a failover can then lose locks; set its timeout to hours`
     if (timeoutMs < MIN_SEMI_SYNC_TIMEOUT_MS) return [warningDiagnostic('replication', message)]
-    return diagnoseRedundancy({
-      members: 'semi-synchronous replicas',
-      availableCount: Number(getVariable('clients')),
-      // MariaDB always waits for one replica.
-      requiredCount: Number(getVariable('wait_for_(?:slave|replica)_count') ?? 1),
-      advice: 'start another semi-synchronous replica',
-    })
+    // MariaDB always waits for one replica.
+    const requiredCount = Number(getVariable('wait_for_(?:slave|replica)_count') ?? 1)
+    return Number(getVariable('clients')) < requiredCount
+      ? [warningDiagnostic('replication', MISSING_REPLICAS_MESSAGE)]
+      : []
   }
   const message =
     'replication is asynchronous, so a failover can lose the newest locks; enable semi-synchronous replication on the primary and its replicas, with a timeout of hours'

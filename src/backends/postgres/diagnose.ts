@@ -7,8 +7,6 @@ import {
   namespaceDiagnostic,
   okDiagnostic,
 } from '../shared/diagnostics.ts'
-import type { MemberGroup } from '../shared/redundancy.ts'
-import { diagnoseRedundancy } from '../shared/redundancy.ts'
 import { diagnoseWithTrialLock } from '../shared/trial-lock.ts'
 import { realRuntime } from '../../runtime/runtime.ts'
 import type { ResultRow } from './client.ts'
@@ -103,13 +101,9 @@ export async function diagnose(
           'All commits then wait while no standby is connected',
       ),
     )
-  if (synchronous !== '') {
-    const group = countSynchronousStandbys(synchronous!, standbyNames)
-    // The trial lock would wait for the standby, and time out.
-    if (group.availableCount < group.requiredCount)
-      return [...diagnostics, errorDiagnostic('failover', MISSING_STANDBY_MESSAGE)]
-    diagnostics.push(...diagnoseRedundancy(group))
-  }
+  // The trial lock would wait for the standby, and time out.
+  if (synchronous !== '' && countMissingStandbys(synchronous!, standbyNames) > 0)
+    return [...diagnostics, errorDiagnostic('failover', MISSING_STANDBY_MESSAGE)]
   const permissions = await diagnoseWithTrialLock(backend)
   const message =
     'notifications do not arrive, so waiters poll every 50 ms; if the URL points to a pooler, connect directly to the database'
@@ -121,14 +115,12 @@ export async function diagnose(
 }
 
 /**
- * Matches the connected standbys by name, because only `pg_monitor` may read their `sync_state`.
+ * Returns how many more standbys a commit needs. Matches the connected standbys by name, because
+ * only `pg_monitor` may read their `sync_state`.
  *
  * @param setting - `synchronous_standby_names`, as in `a, b` or `ANY 2 (a, "b c", *)`.
  */
-export function countSynchronousStandbys(
-  setting: string,
-  connected: readonly string[],
-): MemberGroup {
+export function countMissingStandbys(setting: string, connected: readonly string[]): number {
   const [, count = '1', list = setting] =
     /^\s*(?:any|first)?\s*(\d+)\s*\((.*)\)\s*$/is.exec(setting) ?? []
   const names = [...list.toLowerCase().matchAll(/"((?:[^"]|"")*)"|[^\s,]+/g)].map(
@@ -137,10 +129,5 @@ export function countSynchronousStandbys(
   const candidates = connected.filter(
     (name) => names.includes('*') || names.includes(name.toLowerCase()),
   )
-  return {
-    members: 'synchronous standbys',
-    availableCount: candidates.length,
-    requiredCount: Number(count),
-    advice: `start another standby, and list all in synchronous_standby_names: ANY ${count} (…)`,
-  }
+  return Math.max(0, Number(count) - candidates.length)
 }

@@ -21,7 +21,6 @@ import { holdEach, releaseEach } from '../../harness/helpers/batching.ts'
 import { DatabaseServer, galera, MARIADB, startGaleraPair } from '../../harness/servers/database.ts'
 import { expectFixed } from '../../advice/helpers.ts'
 import { closeAfterTest } from '../../harness/helpers/cleanup.ts'
-import { expectNoSpare } from '../../harness/helpers/redundancy.ts'
 import { freePort } from '../../harness/servers/free-port.ts'
 import { expectSurvivesDroppedConnections } from '../../harness/helpers/idle-connections.ts'
 import { startMariadb } from '../../harness/servers/mariadb.ts'
@@ -493,11 +492,6 @@ test.skipIf(DatabaseServer.isMissing(GALERA))(
       "SELECT 1 FROM shop.holdfast WHERE name = 'lock:unknown'",
     )
     expect(rows).toEqual([])
-
-    // The advice of `doctor` is tested here, because a cluster is slow to start.
-    await expectNoSpare(first!, 'Galera nodes: 2 available, 2 needed')
-    await cluster.addNode()
-    await expectNoSpare(first!)
   },
 )
 

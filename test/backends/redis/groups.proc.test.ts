@@ -34,7 +34,6 @@ import {
 } from '../../harness/servers/redis-groups.ts'
 import { RedisServer } from '../../harness/servers/redis.ts'
 import { expectMutualExclusion } from '../../harness/helpers/mutual-exclusion.ts'
-import { expectNoSpare } from '../../harness/helpers/redundancy.ts'
 import { createServerClock } from '../../harness/helpers/conformance/skip-time.ts'
 
 const sentinels = closeAfterFile(await SentinelGroup.start())
@@ -98,16 +97,6 @@ if (IS_MATRIX) {
     { clock, concurrent: false },
   )
 }
-
-test('doctor warns about a primary without a replica, until it has one again', async () => {
-  const locks = closeAfterTest(connect(cluster.url))
-  await expectNoSpare(locks)
-  const primaryPorts = await cluster.primaryPorts()
-  await cluster.servers.find(({ port }) => !primaryPorts.includes(port))!.kill()
-  await expectNoSpare(locks, 'nodes of the smallest shard: 1 available, 1 needed')
-  await cluster.heal()
-  await expectNoSpare(locks)
-})
 
 test('doctor warns about a failover, and does not advise the option that a cluster refuses', async () => {
   const diagnostics = await closeAfterTest(connect(cluster.url)).admin.diagnose()

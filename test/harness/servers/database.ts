@@ -290,7 +290,6 @@ cat position
 /** Starts the two nodes of an empty Galera cluster. */
 export async function startGaleraPair(): Promise<{
   readonly nodes: readonly DatabaseServer[]
-  addNode(): Promise<void>
   end(): Promise<void>
 }> {
   const scripts = mkdtempSync(join(tmpdir(), 'holdfast-galera-'))
@@ -312,27 +311,21 @@ export async function startGaleraPair(): Promise<{
   }
   const firstPort = await freePort()
   const first = await DatabaseServer.start(await createNode(firstPort))
-  const nodes = [first]
-  const addNode = async (): Promise<void> => {
-    rmSync(join(scripts, 'position'), { force: true })
-    const node = await DatabaseServer.start({
-      ...(await createNode(await freePort(), `127.0.0.1:${firstPort}`)),
-      async init(directory) {
-        const admin = await createConnection(`mysql://test@127.0.0.1:${first.port}`)
-        const [[row]] = await admin.query<RowDataPacket[]>('SELECT @@datadir AS source')
-        await admin.query('FLUSH LOGS')
-        await admin.end()
-        first.freeze()
-        await execute('cp', ['-a', `${row!['source']}/.`, directory]).finally(() => first.thaw())
-        return ['rm', '-f', 'grastate.dat', 'gvwstate.dat', 'galera.cache']
-      },
-    })
-    nodes.push(node)
-  }
-  await addNode()
+  const second = await DatabaseServer.start({
+    ...(await createNode(await freePort(), `127.0.0.1:${firstPort}`)),
+    async init(directory) {
+      const admin = await createConnection(`mysql://test@127.0.0.1:${first.port}`)
+      const [[row]] = await admin.query<RowDataPacket[]>('SELECT @@datadir AS source')
+      await admin.query('FLUSH LOGS')
+      await admin.end()
+      first.freeze()
+      await execute('cp', ['-a', `${row!['source']}/.`, directory]).finally(() => first.thaw())
+      return ['rm', '-f', 'grastate.dat', 'gvwstate.dat', 'galera.cache']
+    },
+  })
+  const nodes = [first, second]
   return {
     nodes,
-    addNode,
     async end() {
       await Promise.all(nodes.map((node) => node.end()))
       rmSync(scripts, { recursive: true })

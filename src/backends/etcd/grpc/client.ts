@@ -19,7 +19,7 @@ import { resolveHost } from '../../../runtime/dns.ts'
 import type { Runtime } from '../../../runtime/runtime.ts'
 import { realRuntime, sleepFor } from '../../../runtime/runtime.ts'
 import type { Log } from '../../../util/log.ts'
-import { assertOneCluster, readHeader, readRaftTerm } from './cluster-id.ts'
+import { assertOneCluster, readRaftTerm } from './cluster-id.ts'
 import type {
   Connection,
   WatchListener,
@@ -148,26 +148,6 @@ export class EtcdClient {
       }
       return { ...stream, endAndReauthenticate }
     })
-  }
-
-  /**
-   * Returns the IDs of the members that reply in time and have a leader.
-   *
-   * @param urls - Where to look, in addition to the client's endpoints. No password is sent there.
-   */
-  async findLiveMembers(urls: readonly string[], timeoutMs: number): Promise<ReadonlySet<bigint>> {
-    const done = new AbortController()
-    const ids = new Set<bigint>()
-    const queries = [...new Set([...urls, ...this.#options.endpoints])].map(async (url) => {
-      const header = await readHeader(
-        await this.#openConnection(url, this.#readTlsOptions(), () => {}, done.signal),
-      )
-      if (header) ids.add(header.memberId)
-    })
-    const timeout = new Promise<void>((resolve) => void this.runtime.after(timeoutMs, resolve))
-    await Promise.race([Promise.allSettled(queries), timeout])
-    done.abort()
-    return ids
   }
 
   /** Fails over to the next member, unless the current one replies first. Returns the reason. */

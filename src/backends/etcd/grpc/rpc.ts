@@ -15,7 +15,6 @@ export const SERVICE_BY_METHOD = {
   LeaseTimeToLive: 'Lease',
   Watch: 'Watch',
   Status: 'Maintenance',
-  MemberList: 'Cluster',
   Authenticate: 'Auth',
 } as const
 

@@ -7,7 +7,6 @@ import {
   namespaceDiagnostic,
   okDiagnostic,
 } from '../../shared/diagnostics.ts'
-import { diagnoseRedundancy } from '../../shared/redundancy.ts'
 import { diagnoseWithTrialLock } from '../../shared/trial-lock.ts'
 import { realRuntime } from '../../../runtime/runtime.ts'
 import { getErrorMessage } from '../../../util/error-info.ts'
@@ -15,10 +14,10 @@ import type { ConnectionManager } from '../../shared/connection-manager.ts'
 import { checkEviction, getUnsafeServerReason } from './compatibility.ts'
 import type { Connection } from '../drivers/connection.ts'
 import { toRedisBackendError } from '../errors.ts'
-import type { InfoFields } from './redundancy.ts'
-import { countMembers } from './redundancy.ts'
-import type { SentinelClient } from '../topology/sentinel.ts'
 import type { KeyBuilder } from '../queue/keys.ts'
+
+/** The fields of one reply to INFO. */
+type InfoFields = ReadonlyMap<string, string>
 
 /** With more clock skew than this, fencing tokens can decrease after a failover. */
 const MAX_CLOCK_SKEW_MS = 1000
@@ -44,7 +43,6 @@ const SAFE_SETTINGS = {
 interface ReplicationConfig {
   /** The number of replicas that must acknowledge each grant. */
   readonly replicas: number
-  readonly sentinels: SentinelClient | undefined
   /** Whether the client is one for a cluster, which refuses the option `replicas`. */
   readonly isCluster: boolean
 }
@@ -83,8 +81,6 @@ export async function diagnose(
     ]
   }
   diagnostics.push(namespaceDiagnostic(namespace))
-  if (config.sentinels)
-    diagnostics.push(...diagnoseRedundancy(...(await config.sentinels.countMembers())))
   const probeResult = await diagnoseWithTrialLock(backend)
   // A failed lock, as with a wrong password, also explains why the settings are unreadable.
   if (probeResult.severity === 'error')
@@ -109,7 +105,7 @@ async function checkSettings(
   config: ReplicationConfig,
 ): Promise<Diagnostic[]> {
   const infos = (await connection.sendToPrimaries('INFO')) as string[]
-  const settings = infos.flatMap((info) => {
+  return infos.flatMap((info) => {
     const unsafeSetup = getUnsafeServerReason(info)
     if (unsafeSetup !== undefined) return [errorDiagnostic('setup', unsafeSetup)]
     const fields = parseInfo(info)
@@ -121,8 +117,6 @@ async function checkSettings(
       ...(fields.has('connected_slaves') ? [checkReplication(fields, config)] : []),
     ]
   })
-  const groups = await countMembers(connection, infos.map(parseInfo), config.replicas)
-  return [...settings, ...diagnoseRedundancy(...groups)]
 }
 
 function checkMissingFields(fields: InfoFields): Diagnostic[] {

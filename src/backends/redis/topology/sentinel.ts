@@ -14,8 +14,6 @@ import { realRuntime } from '../../../runtime/runtime.ts'
 import type { Address } from '../../shared/parse-url.ts'
 import type { ConnectionFactory } from '../../shared/connection-manager.ts'
 import { ConnectionManager } from '../../shared/connection-manager.ts'
-import type { MemberGroup } from '../../shared/redundancy.ts'
-import { getMajority } from '../../shared/redundancy.ts'
 import type {
   RedisConnectionFactory,
   Connection,
@@ -51,8 +49,6 @@ const REPORT_TTL_MS = 30_000
  * the other replicas, at least a second later.
  */
 const FAILOVER_CHANNELS = ['+promoted-slave', '+switch-master']
-const SENTINEL_ADVICE =
-  'start the sentinels that are down, and run at least three, with a quorum below their number'
 
 /** What one sentinel has reported about the primary. */
 interface PrimaryReport {
@@ -163,22 +159,8 @@ export class SentinelClient implements RedisConnectionFactory {
       )
   }
 
-  /** Counts the members that a failover needs, as the first sentinel to reply sees them. */
-  async countMembers(): Promise<MemberGroup[]> {
-    try {
-      return await Promise.any(this.#monitors.map((monitor) => monitor.countMembers()))
-    } catch (error) {
-      // A sentinel that rejects the query is up, and the trial lock reports its reason.
-      const errors = (error as AggregateError).errors.map((cause) => toRedisBackendError(cause))
-      if (errors.some(({ code }) => code !== 'UNAVAILABLE')) return []
-      return [
-        { members: 'sentinels', availableCount: 0, requiredCount: 1, advice: SENTINEL_ADVICE },
-      ]
-    }
-  }
-
   get #majoritySize(): number {
-    return getMajority(this.#monitors.length)
+    return Math.floor(this.#monitors.length / 2) + 1
   }
 
   /**
@@ -381,10 +363,6 @@ class SentinelMonitor {
     }
   }
 
-  countMembers(): Promise<MemberGroup[]> {
-    return this.#queryConnection.use((connection) => readMembers(connection, this.#primaryName))
-  }
-
   async #poll(stopped: AbortSignal): Promise<void> {
     try {
       await this.query()
@@ -437,36 +415,6 @@ async function readReport(
         : undefined,
     receivedAt: clocks.monotonicMs(),
   }
-}
-
-/** Asks a sentinel for the votes and the replicas that a failover could use. */
-async function readMembers(connection: Connection, name: string): Promise<MemberGroup[]> {
-  const countUnusable = async (kind: 'SENTINELS' | 'REPLICAS'): Promise<number> => {
-    // If this user may not list the members, assume that all are up.
-    const [members] = await connection.sendToPrimaries('SENTINEL', kind, name).catch(() => [[]])
-    return (members as string[][]).filter(
-      (fields) =>
-        /disconnected|s_down/.test(getField(fields, 'flags')) ||
-        getField(fields, 'slave-priority') === '0',
-    ).length
-  }
-  const [primary] = (await connection.sendToPrimaries('SENTINEL', 'MASTER', name)) as [string[]]
-  const getNumber = (key: string): number => Number(getField(primary, key))
-  const sentinelCount = 1 + getNumber('num-other-sentinels')
-  return [
-    {
-      members: 'sentinels',
-      availableCount: sentinelCount - (await countUnusable('SENTINELS')),
-      requiredCount: Math.max(getNumber('quorum'), getMajority(sentinelCount)),
-      advice: SENTINEL_ADVICE,
-    },
-    {
-      members: 'servers that can be the primary',
-      availableCount: 1 + getNumber('num-slaves') - (await countUnusable('REPLICAS')),
-      requiredCount: 1,
-      advice: 'start a replica whose replica-priority is not 0',
-    },
-  ]
 }
 
 /**

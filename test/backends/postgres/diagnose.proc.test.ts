@@ -1,0 +1,50 @@
+/** `doctor` reports a primary whose commits wait for synchronous standbys that are missing. */
+import { expect, test } from 'vitest'
+import { countMissingStandbys } from '../../../src/backends/postgres/diagnose.ts'
+import { expectFixed, readFindings } from '../../advice/helpers.ts'
+import { closeAfterTest } from '../../harness/helpers/cleanup.ts'
+import { queryPostgres } from '../../harness/servers/admin.ts'
+import {
+  DatabaseServer,
+  SYNCED_POSTGRES,
+  postgresStandby,
+  withArgs,
+} from '../../harness/servers/database.ts'
+
+test.skipIf(DatabaseServer.isMissing(SYNCED_POSTGRES))(
+  'too few synchronous standbys are an error, also for a role without pg_monitor',
+  async () => {
+    const { port } = closeAfterTest(await DatabaseServer.start(SYNCED_POSTGRES))
+    const startStandby = async (name: string): Promise<DatabaseServer> =>
+      closeAfterTest(
+        await DatabaseServer.start(withArgs(postgresStandby(port), '-c', `cluster_name=${name}`)),
+      )
+    await queryPostgres(port, 'CREATE ROLE app LOGIN; GRANT CREATE ON DATABASE postgres TO app')
+    const url = `postgres://app@127.0.0.1:${port}/postgres`
+    const setStandbyNames = async (names: string): Promise<void> => {
+      await queryPostgres(port, `ALTER SYSTEM SET synchronous_standby_names = '${names}'`)
+      await queryPostgres(port, 'SELECT pg_reload_conf()')
+    }
+    await startStandby('a')
+    await setStandbyNames('a')
+    await expectFixed(url, 'standby')
+
+    await setStandbyNames('ANY 2 (a, b)')
+    await expect.poll(() => readFindings(url)).toContain('too few synchronous standbys')
+    await startStandby('b')
+    await expectFixed(url, 'standby')
+  },
+)
+
+test.for([
+  ['*', 0],
+  ['other', 1],
+  ['A, other', 0],
+  ['2 (a, b)', 0],
+  ['2 (a, other)', 1],
+  ['first 3(a, b, "c, d")', 0],
+  ['ANY 3 (*)', 0],
+  ['ANY 5 (*)', 2],
+] as const)('synchronous_standby_names = %s lacks %i standbys', ([setting, count]) => {
+  expect(countMissingStandbys(setting, ['a', 'B', 'c, d'])).toBe(count)
+})
