@@ -1,7 +1,6 @@
 /**
  * The file format of one version of a lock's queue on a network file system: a header line and a
- * body line, each with a checksum. The header alone says when the queue expires, so a truncated
- * file can be replaced safely.
+ * body line, each with a checksum.
  */
 import { decodeChecksummed, forEachLine, encodeChecksummed } from './log-line.ts'
 
@@ -9,7 +8,7 @@ export interface QueueVersion {
   readonly name: string
   /** The wall-clock time by which all holders and waiters in this version of the queue expire. */
   readonly expiresAt: number
-  /** The compare-and-swap version. Empty if the queue does not exist. */
+  /** The compare-and-swap version. */
   readonly version: string
   readonly value: string
   /** The most recent versions that this one descends from, starting with its parent. */
@@ -18,11 +17,8 @@ export interface QueueVersion {
 
 export type VersionFile = { readonly number: number } & (
   | ({ readonly state: 'intact' } & QueueVersion)
-  /** Only the header is intact. */
-  | ({ readonly state: 'truncated' } & Pick<QueueVersion, 'name' | 'expiresAt'>)
-  /** Empty or zeroed, as after a crash, or overwritten with another version. */
-  | { readonly state: 'erased' }
-  | { readonly state: 'garbage' }
+  /** Truncated, zeroed or overwritten, even with another version. */
+  | { readonly state: 'damaged' }
 )
 
 export function encodeVersionFile(
@@ -37,7 +33,7 @@ export function encodeVersionFile(
 }
 
 /**
- * Decodes a version file, or classifies its damage.
+ * Decodes a version file, or reports that it is damaged.
  *
  * @param number - The version number in the file's name.
  */
@@ -45,14 +41,12 @@ export function decodeVersionFile(number: number, bytes: Buffer): VersionFile {
   const lines: (string | undefined)[] = []
   forEachLine(bytes, (line) => lines.push(decodeChecksummed(line)) < 2)
   const [headerJson, bodyJson] = lines
-  if (headerJson === undefined)
-    return { number, state: bytes.every((byte) => byte === 0) ? 'erased' : 'garbage' }
+  if (headerJson === undefined || bodyJson === undefined) return { number, state: 'damaged' }
   const header = JSON.parse(headerJson) as { readonly number: number } & Pick<
     QueueVersion,
     'name' | 'expiresAt'
   >
-  if (header.number !== number) return { number, state: 'erased' }
-  if (bodyJson === undefined) return { ...header, state: 'truncated' }
+  if (header.number !== number) return { number, state: 'damaged' }
   return {
     ...header,
     ancestors: [],

@@ -28,10 +28,9 @@ import {
 } from 'node:fs/promises'
 import { dirname, join } from 'node:path'
 import type { Backend } from '../../contract.ts'
-import { DATA_LOSS_CHECK_INTERVAL_MS } from '../../contract.ts'
 import { BackendError } from '../../errors.ts'
 import { getErrorCode } from '../../util/error-info.ts'
-import { sleepFor, realRuntime } from '../../runtime/runtime.ts'
+import { realRuntime } from '../../runtime/runtime.ts'
 import { CasBackend } from '../cas/backend.ts'
 import type { WriteRequest, ReadResult, Store } from '../cas/store.ts'
 import { MAX_CLOCK_SKEW_MS } from '../cas/store.ts'
@@ -54,14 +53,6 @@ import type { QueueVersion, VersionFile } from './network-fs-version.ts'
 import { decodeVersionFile, encodeVersionFile } from './network-fs-version.ts'
 import { toFileError } from './errors.ts'
 
-/**
- * How long a reader that finds a queue's newest file erased (for example by a crash) waits for the
- * holder to restore the file from its cache. A client reads ten of its queues a second, so a holder
- * of many locks may be too late, and then loses the lock as after any other data loss.
- */
-const RESTORE_GRACE_MS = 2 * DATA_LOSS_CHECK_INTERVAL_MS
-/** The number of locks whose last version is cached, so that it can be restored if damaged. */
-const MAX_CACHED_VERSIONS = 1000
 /** A writer can still learn the outcome of its write after this many writes by other clients. */
 const MAX_ANCESTORS = 32
 const MAX_READ_ATTEMPTS = 100
@@ -109,8 +100,6 @@ export class NetworkFsStore implements Store {
   readonly #prepareDirectory: () => FileModes
   readonly #fileModes: FileModes
   readonly #expiryIndex: ExpiryIndex
-  /** The last intact version of each recently used name, least recently used first. */
-  readonly #newestVersionCache = new Map<string, QueueVersion & { readonly number: number }>()
   #isPrepared = true
 
   /** @param prepare - Creates and checks the directory. Called again if it disappears. */
@@ -124,15 +113,7 @@ export class NetworkFsStore implements Store {
 
   read(name: string): Promise<ReadResult> {
     return this.#withErrorMapping(async () => {
-      const folder = await this.#checkFolder(hashName(name))
-      let newest = await readNewestVersion(folder)
-      if (newest && newest.state !== 'intact') {
-        await this.#repair(name, newest)
-        newest = await readNewestVersion(folder)
-        if (newest && newest.state !== 'intact')
-          throw new Error(`the queue of '${name}' was corrupted again right after its repair`)
-      }
-      if (newest) this.#cacheVersion(newest.number, newest)
+      const newest = await this.#readQueue(name)
       return {
         version: newest?.version ?? '',
         value: newest?.value ?? '',
@@ -160,10 +141,7 @@ export class NetworkFsStore implements Store {
     deadlineAt = Infinity,
   }: WriteRequest): Promise<boolean> {
     return this.#withErrorMapping(async () => {
-      const last = await readNewestVersion(await this.#checkFolder(hashName(name)))
-      // The newest version file is damaged. Report a write conflict, so that the caller reads
-      // again: `read` repairs the damage or throws.
-      if (last && last.state !== 'intact') return false
+      const last = await this.#readQueue(name)
       const now = realRuntime.wallMs()
       if ((last?.version ?? '') !== expectedVersion || now > deadlineAt) return false
       const ancestors = last ? [last.version, ...last.ancestors].slice(0, MAX_ANCESTORS) : []
@@ -171,11 +149,9 @@ export class NetworkFsStore implements Store {
       // A new folder's first version number is the wall-clock time, so that version numbers keep
       // increasing if the folder is removed and recreated.
       const number = last ? last.number + 1 : Math.floor(now)
-      const isWritten = await (last
+      return last
         ? this.#writeNextVersion(number, next)
-        : this.#createFolderWithFirstVersion(number, next))
-      if (isWritten) this.#cacheVersion(number, next)
-      return isWritten
+        : this.#createFolderWithFirstVersion(number, next)
     })
   }
 
@@ -185,9 +161,8 @@ export class NetworkFsStore implements Store {
       const all = await Promise.all(
         hashes.map(async (hash) => readNewestVersion(await this.#checkFolder(hash))),
       )
-      const names = all.flatMap((each) =>
-        each?.state === 'intact' || each?.state === 'truncated' ? each.name : [],
-      )
+      // A damaged queue must not hide the others. Its own clients report it.
+      const names = all.flatMap((each) => (each?.state === 'intact' ? each.name : []))
       return names.filter((name) => name.startsWith(prefix)).sort()
     })
   }
@@ -203,6 +178,23 @@ export class NetworkFsStore implements Store {
   }
 
   async close(): Promise<void> {}
+
+  /**
+   * Reads the current version of a lock's queue. A damaged version may have had holders, so neither
+   * an older version nor an empty queue can stand in for it.
+   *
+   * @throws BackendError `STORE_CORRUPT` if the version is damaged. A crash does not cause that,
+   *   because each version is flushed before it gets its name.
+   */
+  async #readQueue(name: string): Promise<(VersionFile & QueueVersion) | undefined> {
+    const folder = await this.#checkFolder(hashName(name))
+    const newest = await readNewestVersion(folder)
+    if (newest?.state !== 'damaged') return newest
+    throw new BackendError(
+      'STORE_CORRUPT',
+      `the lock store ${this.#directory} has a corrupt file ${join(folder, String(newest.number))}, so '${name}' cannot be acquired or renewed; once its holders have stopped, or their ttl has passed, remove ${folder}`,
+    )
+  }
 
   /** Writes the next version of a queue. Returns `false` on a write conflict. */
   async #writeNextVersion(number: number, next: QueueVersion): Promise<boolean> {
@@ -269,45 +261,6 @@ export class NetworkFsStore implements Store {
     return this.#expiryIndex.add(hashName(name), expiresAt)
   }
 
-  /**
-   * Supersedes a damaged newest version, with the same compare-and-swap as any other write.
-   *
-   * @throws BackendError `STORE_CORRUPT` if the version may describe a lease that is still running
-   */
-  async #repair(name: string, damaged: VersionFile): Promise<void> {
-    const folder = this.#getLockFolderPath(name)
-    const { number } = damaged
-    const cached = this.#newestVersionCache.get(name)
-    const empty = { name, version: '', value: '', ancestors: [], expiresAt: realRuntime.wallMs() }
-    if (cached?.number === number) {
-      await this.#writeNextVersion(number + 1, cached)
-    } else if (
-      damaged.state === 'truncated' &&
-      damaged.expiresAt + this.maxClockSkewMs < empty.expiresAt
-    ) {
-      await this.#writeNextVersion(number + 1, empty)
-    } else if (damaged.state === 'erased') {
-      await sleepFor(realRuntime, RESTORE_GRACE_MS)
-      const newest = await readNewestVersion(folder)
-      if (newest?.number !== number || newest.state !== 'erased') return
-      const previous = await readVersion(folder, number - 1)
-      await this.#writeNextVersion(number + 1, previous?.state === 'intact' ? previous : empty)
-    } else {
-      throw new BackendError(
-        'STORE_CORRUPT',
-        `the lock store ${this.#directory} has a corrupt file ${join(folder, String(number))}; once no process holds '${name}', remove ${folder}`,
-      )
-    }
-  }
-
-  #cacheVersion(number: number, version: QueueVersion): void {
-    this.#newestVersionCache.delete(version.name)
-    this.#newestVersionCache.set(version.name, { ...version, number })
-    const [oldest] = this.#newestVersionCache.keys()
-    if (oldest !== undefined && this.#newestVersionCache.size > MAX_CACHED_VERSIONS)
-      this.#newestVersionCache.delete(oldest)
-  }
-
   async #writeFile(path: string, bytes: Buffer): Promise<void> {
     await writeFile(path, bytes, { flag: 'wx', flush: true })
     await chmod(path, this.#fileModes.file)
@@ -371,7 +324,6 @@ async function hasTakenEffect(folder: string, written: QueueVersion): Promise<bo
   const newest = await readNewestVersion(folder)
   const history = newest?.state === 'intact' ? [newest.version, ...newest.ancestors] : []
   if (history.includes(written.version)) return true
-  // An empty parent proves nothing, because every repair that resets the queue has that version.
   const [parent] = written.ancestors
   if (parent && history.includes(parent)) return false
   throw new Error('another client wrote at the same time, so the outcome of the write is unknown')
@@ -380,14 +332,8 @@ async function hasTakenEffect(folder: string, written: QueueVersion): Promise<bo
 /** Removes a lock's folder if its queue expired `RETENTION_MS` ago. Returns whether it is gone. */
 async function removeIfUnused(folder: string): Promise<boolean> {
   const newest = await readNewestVersion(folder)
-  if (newest?.state === 'garbage') return false
-  if (newest) {
-    const expiresAt =
-      newest.state === 'erased'
-        ? (await stat(join(folder, String(newest.number)))).mtimeMs
-        : newest.expiresAt
-    if (expiresAt + RETENTION_MS > realRuntime.wallMs()) return false
-  }
+  if (newest?.state === 'damaged') return false
+  if (newest && newest.expiresAt + RETENTION_MS > realRuntime.wallMs()) return false
   const expired = parseVersionNumbers(await listDirectory(folder)).filter(
     (each) => each <= (newest?.number ?? -1),
   )

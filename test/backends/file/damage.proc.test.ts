@@ -194,53 +194,90 @@ describe.runIf(process.platform === 'linux').each(Object.entries(MODES))('%s', (
       await expect(isFree(backend)).rejects.toMatchObject({ code: 'INVALID_CONFIG' })
   })
 
-  test.each<[string, (bytes: Buffer, oldCopy: Buffer) => Buffer | string]>([
+  const DAMAGES: [how: string, change: (bytes: Buffer, oldCopy: Buffer) => Buffer | string][] = [
     ['emptied', () => ''],
     ['zeroed', zeroFill],
     ['cut off', truncate],
     ['overwritten with garbage', () => 'garbage\n'],
     ['overwritten with an old copy', (_, oldCopy) => oldCopy],
-  ])('whose state is %s in use: the holder keeps its lock', async (_, change) => {
-    const { open, directory, damage } = setUp()
-    const [backend, other] = [open(), open()]
-    expect(await isFree(other)).toBe(true)
-    const oldCopy = readFileSync(mode.stateFile(directory))
-    const holder = await acquireHeld(backend)
-    damage((bytes) => change(bytes, oldCopy))
-    expect(await bindCommands(backend).renew(holder, TTL_MS)).toMatchObject({
-      status: 'held',
-      fencingToken: holder.fencingToken,
-    })
-    expect(await isFree(other)).toBe(false)
-    expect(await isFree(open())).toBe(false)
-  })
+  ]
 
-  test('whose emptied state a new client finds first has one holder afterwards', async () => {
-    const { open, damage } = setUp()
-    const backend = open()
-    const holder = await acquireHeld(backend)
-    damage(() => '')
-    const next = await acquireHeld(open())
-    expect(next.fencingToken).toBeGreaterThan(holder.fencingToken)
-    expect((await bindCommands(backend).renew(holder, TTL_MS)).status).toBe('not-found')
-  })
+  test.skipIf(mode.isDrive).each(DAMAGES)(
+    'whose state is %s in use: the holder keeps its lock',
+    async (_, change) => {
+      const { open, directory, damage } = setUp()
+      const [backend, other] = [open(), open()]
+      expect(await isFree(other)).toBe(true)
+      const oldCopy = readFileSync(mode.stateFile(directory))
+      const holder = await acquireHeld(backend)
+      damage((bytes) => change(bytes, oldCopy))
+      expect(await bindCommands(backend).renew(holder, TTL_MS)).toMatchObject({
+        status: 'held',
+        fencingToken: holder.fencingToken,
+      })
+      expect(await isFree(other)).toBe(false)
+      expect(await isFree(open())).toBe(false)
+    },
+  )
 
-  test.each<[string, (path: string) => void]>([
+  test.runIf(mode.isDrive).each(DAMAGES)(
+    'whose state is %s in use grants nothing, until an operator follows the advice',
+    async (_, change) => {
+      const { open, directory, damage } = setUp()
+      const [backend, other] = [open(), open()]
+      expect(await isFree(other)).toBe(true)
+      const oldCopy = readFileSync(mode.stateFile(directory))
+      const holder = await acquireHeld(backend)
+      damage((bytes) => change(bytes, oldCopy))
+      const corrupt = { code: 'STORE_CORRUPT' }
+      await expect(bindCommands(backend).renew(holder, TTL_MS)).rejects.toMatchObject(corrupt)
+      for (const client of [backend, other, open()])
+        await expect(isFree(client)).rejects.toMatchObject(corrupt)
+
+      const message = await isFree(other).then(String, String)
+      await backend.close()
+      const advice = /once its holders have stopped, or their ttl has passed, remove (.*)/
+      rmSync(extract(message, advice), { recursive: true })
+      expect((await acquireHeld(other)).fencingToken).toBeGreaterThan(holder.fencingToken)
+      expect(await isFree(open())).toBe(false)
+    },
+  )
+
+  test.skipIf(mode.isDrive)(
+    'whose emptied state a new client finds first has one holder afterwards',
+    async () => {
+      const { open, damage } = setUp()
+      const backend = open()
+      const holder = await acquireHeld(backend)
+      damage(() => '')
+      const next = await acquireHeld(open())
+      expect(next.fencingToken).toBeGreaterThan(holder.fencingToken)
+      expect((await bindCommands(backend).renew(holder, TTL_MS)).status).toBe('not-found')
+    },
+  )
+
+  type CrashDamage = [how: string, damage: (path: string) => void]
+  // A crash cannot tear a file on a drive, which is flushed before it gets its name.
+  const TORN_FILES: CrashDamage[] = [
     ['empty', (path) => writeFileSync(path, '')],
     ['zeroed', (path) => writeFileSync(path, zeroFill(readFileSync(path)))],
     ['cut off', (path) => writeFileSync(path, truncate(readFileSync(path)))],
-    ['gone', (path) => rmSync(path)],
-  ])('whose state is %s after a crash recovers, with larger fencing tokens', async (_, damage) => {
-    const { open, directory, clock } = setUp()
-    const previous = open()
-    const holder = await acquireHeld(previous, { ttlMs: 100, waiterTtlMs: 100 })
-    await previous.close()
-    damage(mode.stateFile(directory))
-    clock.reboot()
-    const rebooted = open()
-    await expect.poll(() => isFree(rebooted)).toBe(true)
-    expect((await acquireHeld(rebooted)).fencingToken).toBeGreaterThan(holder.fencingToken)
-  })
+  ]
+
+  test.each<CrashDamage>([...(mode.isDrive ? [] : TORN_FILES), ['gone', (path) => rmSync(path)]])(
+    'whose state is %s after a crash recovers, with larger fencing tokens',
+    async (_, damage) => {
+      const { open, directory, clock } = setUp()
+      const previous = open()
+      const holder = await acquireHeld(previous, { ttlMs: 100, waiterTtlMs: 100 })
+      await previous.close()
+      damage(mode.stateFile(directory))
+      clock.reboot()
+      const rebooted = open()
+      await expect.poll(() => isFree(rebooted)).toBe(true)
+      expect((await acquireHeld(rebooted)).fencingToken).toBeGreaterThan(holder.fencingToken)
+    },
+  )
 
   test.each([
     ['garbage', () => 'garbage\n'],
@@ -260,8 +297,6 @@ describe.runIf(process.platform === 'linux').each(Object.entries(MODES))('%s', (
     if (!mode.isDrive) return
     await acquireHeld(open(), { name: 'b' })
     expect(await listNames(open())).toContain('b')
-    rmSync(extract(await isFree(open()).then(String, String), /, remove (.*)/), { recursive: true })
-    await acquireHeld(open())
   })
 
   test('ignores stray files, and leaves them alone', async () => {
