@@ -96,12 +96,7 @@ const RANDOM_TESTS = [
 
 /** The tests of each backend, by the variable that selects its server. */
 const BACKEND_TESTS = {
-  REDIS_SERVER: [
-    'test/conformance/redis',
-    'test/backends/redis',
-    'test/core/transport/server-health/redis',
-    'test/fencing/redis',
-  ],
+  REDIS_SERVER: ['test/conformance/redis', 'test/backends/redis', 'test/fencing/redis'],
   ETCD: [
     'test/conformance/etcd',
     'test/backends/etcd',
@@ -223,11 +218,7 @@ const ROWS = [
   {
     name: 'driver: mongodb 8',
     mongodbDriver: 'mongodb@8',
-    files: [
-      'test/conformance/mongodb',
-      'test/backends/mongodb',
-      'test/core/transport/server-health/mongodb',
-    ],
+    files: ['test/conformance/mongodb', 'test/backends/mongodb'],
   },
   {
     name: 'installed: in empty folders, with older clients',

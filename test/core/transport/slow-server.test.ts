@@ -1,8 +1,8 @@
 /** A server that is slow, and one that makes no progress. For overload, see dispatcher.test.ts. */
 import { expect, test } from 'vitest'
-import { getQueueName } from '../../../../src/util/command.ts'
-import { collectEvents } from '../../../harness/helpers/world.ts'
-import { countOutcomes, createSlowServer } from '../../slow-server.ts'
+import { getQueueName } from '../../../src/util/command.ts'
+import { collectEvents } from '../../harness/helpers/world.ts'
+import { countOutcomes, createSlowServer } from '../slow-server.ts'
 
 test('when the server makes no progress, all queued callers get UNAVAILABLE after one timeout', async () => {
   const server = createSlowServer(0)

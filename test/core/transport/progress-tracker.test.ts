@@ -1,7 +1,7 @@
 /** Rules of progress and flow control that no other fast test depends on. */
 import { expect, test } from 'vitest'
-import { getQueueName } from '../../../../src/util/command.ts'
-import { countOutcomes, createSlowServer } from '../../slow-server.ts'
+import { getQueueName } from '../../../src/util/command.ts'
+import { countOutcomes, createSlowServer } from '../slow-server.ts'
 
 test('a short wait on a hung shard reports an outage, although other shards reply', async () => {
   const server = createSlowServer(1)

@@ -1,11 +1,11 @@
 /** How often the client resends a command, if the resends fail too. */
 import { expect, test } from 'vitest'
-import { memoryBackend } from '../../../../src/backends/memory/index.ts'
-import { BackendError } from '../../../../src/errors.ts'
-import { connect } from '../../../../src/index.ts'
-import { sleepFor } from '../../../../src/runtime/runtime.ts'
-import { simulatedTime } from '../../../../src/testing/simulated.ts'
-import { interceptCommands } from '../../../harness/helpers/commands.ts'
+import { memoryBackend } from '../../../src/backends/memory/index.ts'
+import { BackendError } from '../../../src/errors.ts'
+import { connect } from '../../../src/index.ts'
+import { sleepFor } from '../../../src/runtime/runtime.ts'
+import { simulatedTime } from '../../../src/testing/simulated.ts'
+import { interceptCommands } from '../../harness/helpers/commands.ts'
 
 const NO_LEADER = { code: 'UNAVAILABLE', message: expect.stringContaining('no leader') }
 

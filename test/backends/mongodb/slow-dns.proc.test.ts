@@ -2,12 +2,12 @@ import type { LookupFunction } from 'node:net'
 import { lookup as lookUpNow } from 'node:dns'
 import { MongoClient } from 'mongodb'
 import { expect, test } from 'vitest'
-import { DatabaseServer, SINGLE_MONGODB } from '../../../harness/servers/database.ts'
-import { MAX_BATCH_SIZE } from '../../../../src/backends/cas/batch.ts'
-import { createMongoBackendFromClient } from '../../../../src/backends/mongodb/index.ts'
-import { acquireEach } from '../../../harness/helpers/acquire-each.ts'
-import { closeAfterTest } from '../../../harness/helpers/cleanup.ts'
-import { resetIfDead } from '../../../harness/helpers/reset-if-dead.ts'
+import { DatabaseServer, SINGLE_MONGODB } from '../../harness/servers/database.ts'
+import { MAX_BATCH_SIZE } from '../../../src/backends/cas/batch.ts'
+import { createMongoBackendFromClient } from '../../../src/backends/mongodb/index.ts'
+import { acquireEach } from '../../harness/helpers/acquire-each.ts'
+import { closeAfterTest } from '../../harness/helpers/cleanup.ts'
+import { resetIfDead } from '../../harness/helpers/reset-if-dead.ts'
 
 const isMissing = DatabaseServer.isMissing(SINGLE_MONGODB)
 
