@@ -26,7 +26,7 @@ import { waitForLeader } from '../harness/servers/etcd-leader.ts'
 import { Etcd } from '../harness/servers/etcd.ts'
 import { startMariadb } from '../harness/servers/mariadb.ts'
 import { ReplicaGroup } from '../harness/servers/redis-groups.ts'
-import { executeSingle } from '../harness/helpers/commands.ts'
+import { createRequest, executeSingle } from '../harness/helpers/commands.ts'
 
 const HOUR_MS = 3_600_000
 const ATTEMPTS = 3
@@ -200,16 +200,9 @@ async function startMongodb(track: Track): Promise<Topology> {
   }
 }
 
-function createRequest(name: string): LockRequest {
-  return {
-    name,
-    ownerToken: `owner-of-${name}`,
-    weight: 1,
-    capacity: 1,
-    ttlMs: 120_000,
-    waiterTtlMs: 120_000,
-    blocking: false,
-  }
+function createTry(name: string): LockRequest {
+  const fields = { weight: 1, capacity: 1, ttlMs: 120_000, waiterTtlMs: 120_000, blocking: false }
+  return createRequest(name, { ownerToken: `owner-of-${name}`, ...fields })
 }
 
 async function expectNoUnreplicatedSuccess(
@@ -227,15 +220,15 @@ async function expectNoUnreplicatedSuccess(
   }
   const topology = await start(track)
   const [acquired, renewed, retained] = [
-    createRequest('acquired'),
-    createRequest('renewed'),
-    createRequest('retained'),
+    createTry('acquired'),
+    createTry('renewed'),
+    createTry('retained'),
   ]
   // This is how a job records its success.
-  const record = { ...createRequest('record'), weight: 1, blocking: false, detached: true } as const
+  const record = { ...createTry('record'), weight: 1, blocking: false, detached: true } as const
   const cases = [
-    { held: createRequest('record-warm-up'), command: { op: 'acquire', request: record } },
-    { held: createRequest('warm-up'), command: { op: 'acquire', request: acquired } },
+    { held: createTry('record-warm-up'), command: { op: 'acquire', request: record } },
+    { held: createTry('warm-up'), command: { op: 'acquire', request: acquired } },
     { held: renewed, command: { op: 'renew', ref: renewed, ttlMs: HOUR_MS } },
     { held: retained, command: { op: 'release', ref: retained, retainMs: HOUR_MS } },
   ].map(({ held, command }) => ({

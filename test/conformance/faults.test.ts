@@ -1,20 +1,13 @@
 import { expect, test } from 'vitest'
-import { bindCommands } from '../harness/helpers/commands.ts'
+import { bindCommands, createRequest } from '../harness/helpers/commands.ts'
 import type { LockRequest } from '../../src/contract.ts'
 import { memoryBackend } from '../../src/backends/memory/index.ts'
 import type { Fault, FaultPlan, FaultPreset, CallKind } from '../harness/proxies/faulty-backend.ts'
 import { createFaultyBackend } from '../harness/proxies/faulty-backend.ts'
 import { SimulatedTime, simulatedTime } from '../../src/testing/simulated.ts'
 
-const createRequest = (ownerToken: string): LockRequest => ({
-  name: 'a',
-  ownerToken,
-  weight: 1,
-  capacity: 1,
-  ttlMs: 10_000,
-  waiterTtlMs: 5000,
-  blocking: true,
-})
+const requestBy = (ownerToken: string): LockRequest =>
+  createRequest('a', { ownerToken, weight: 1, capacity: 1, ttlMs: 10_000, waiterTtlMs: 5000 })
 
 /** Creates a backend with one fault in the first call of one operation. */
 function withFault(op: CallKind, fault: Fault) {
@@ -27,11 +20,11 @@ function withFault(op: CallKind, fault: Fault) {
 
 test('requests and replies are delayed', async () => {
   const { time, inner, acquire } = withFault('acquire', { requestMs: 30, replyMs: 50 })
-  const result = acquire(createRequest('one'))
+  const result = acquire(requestBy('one'))
   await time.advance(29)
-  expect((await inner.renew(createRequest('one'), 1)).status).toBe('not-found')
+  expect((await inner.renew(requestBy('one'), 1)).status).toBe('not-found')
   await time.advance(2)
-  expect((await inner.renew(createRequest('one'), 1)).status).toBe('held')
+  expect((await inner.renew(requestBy('one'), 1)).status).toBe('held')
   expect((await time.runUntilSettled(result)).status).toBe('held')
   expect(time.now).toBe(80)
 })
@@ -42,34 +35,34 @@ test('a lost request is not applied, and a request with a lost reply is', async 
     ['reply', 'held'],
   ] as const) {
     const { time, inner, acquire } = withFault('acquire', { lose, replyMs: 10 })
-    await expect(time.runUntilSettled(acquire(createRequest('one')))).rejects.toMatchObject({
+    await expect(time.runUntilSettled(acquire(requestBy('one')))).rejects.toMatchObject({
       code: 'UNAVAILABLE',
     })
-    expect((await inner.renew(createRequest('one'), 1)).status).toBe(status)
+    expect((await inner.renew(requestBy('one'), 1)).status).toBe(status)
   }
 })
 
 test('a call whose reply is silently lost never settles', async () => {
   const { time, inner, acquire } = withFault('acquire', { lose: 'reply', silent: true })
-  await expect(time.runUntilSettled(acquire(createRequest('one')), 1e6)).rejects.toThrow(
+  await expect(time.runUntilSettled(acquire(requestBy('one')), 1e6)).rejects.toThrow(
     'has not settled',
   )
-  expect((await inner.acquire(createRequest('two'))).status).toBe('waiting')
+  expect((await inner.acquire(requestBy('two'))).status).toBe('waiting')
 })
 
 test('a duplicated request is applied twice, and gets one reply', async () => {
   const { time, acquire, release } = withFault('acquire', { duplicateAfterMs: 100 })
-  expect((await acquire(createRequest('one'))).status).toBe('held')
-  expect(await release(createRequest('one'))).toBe(true)
+  expect((await acquire(requestBy('one'))).status).toBe('held')
+  expect(await release(requestBy('one'))).toBe(true)
   await time.advance(150)
-  expect((await acquire(createRequest('two'))).status).toBe('waiting')
+  expect((await acquire(requestBy('two'))).status).toBe('waiting')
 })
 
 test('a call can fail with an error of the test', async () => {
   const { inner, release } = withFault('release', { fail: new Error('no route') })
-  await inner.acquire(createRequest('one'))
-  await expect(release(createRequest('one'))).rejects.toThrow('no route')
-  expect(await release(createRequest('one'))).toBe(true)
+  await inner.acquire(requestBy('one'))
+  await expect(release(requestBy('one'))).rejects.toThrow('no route')
+  expect(await release(requestBy('one'))).toBe(true)
 })
 
 test.each([
@@ -81,9 +74,9 @@ test.each([
   const { time, backend, acquire, release } = withFault('event', fault)
   const arrivalTimes: number[] = []
   backend.subscribe(() => arrivalTimes.push(time.now))
-  await acquire(createRequest('one'))
-  await acquire(createRequest('two'))
-  await release(createRequest('one'))
+  await acquire(requestBy('one'))
+  await acquire(requestBy('two'))
+  await release(requestBy('one'))
   await time.advance(1000)
   expect(arrivalTimes).toEqual(arrivals)
 })
@@ -98,7 +91,7 @@ test.each(presets)('the backend is usable through a network that is %s', async (
     time.runtime(),
   )
   const acquisitions = Array.from({ length: 50 }, (_, n) =>
-    bindCommands(backend).acquire({ ...createRequest(`${n}`), name: `${n}`, ttlMs: 1e6 }),
+    bindCommands(backend).acquire({ ...requestBy(`${n}`), name: `${n}`, ttlMs: 1e6 }),
   )
   await time.advance(10_000)
   let heldCount = 0
@@ -111,10 +104,10 @@ test('the silent preset never replies, and the broken one always fails', async (
   const time = simulatedTime()
   const silent = createFaultyBackend(memoryBackend(), 'silent', time.runtime())
   await expect(
-    time.runUntilSettled(bindCommands(silent).acquire(createRequest('one'))),
+    time.runUntilSettled(bindCommands(silent).acquire(requestBy('one'))),
   ).rejects.toThrow('has not settled')
   const broken = createFaultyBackend(memoryBackend(), 'broken')
-  await expect(bindCommands(broken).acquire(createRequest('one'))).rejects.toMatchObject({
+  await expect(bindCommands(broken).acquire(requestBy('one'))).rejects.toMatchObject({
     code: 'UNAVAILABLE',
   })
   await expect(broken.list([''])[Symbol.asyncIterator]().next()).rejects.toThrow('reset')

@@ -8,7 +8,7 @@ import { realRuntime } from '../../../src/runtime/runtime.ts'
 import { DatabaseServer, MARIADB, SINGLE_MONGODB } from '../../harness/servers/database.ts'
 import { closeAfterFile, closeAfterTest } from '../../harness/helpers/cleanup.ts'
 import { startMariadb } from '../../harness/servers/mariadb.ts'
-import { bindCommands } from '../../harness/helpers/commands.ts'
+import { bindCommands, createRequest } from '../../harness/helpers/commands.ts'
 
 const TTL_MS = 20_000
 
@@ -27,16 +27,9 @@ const mongodb = DatabaseServer.isMissing(SINGLE_MONGODB)
     )
 const mongodbUrl = mongodb && `mongodb://127.0.0.1:${mongodb.port}/shop`
 
-function createRequest(name: string, ownerToken: string): LockRequest {
-  return {
-    name,
-    ownerToken,
-    weight: 1,
-    capacity: 1,
-    ttlMs: TTL_MS,
-    waiterTtlMs: TTL_MS,
-    blocking: false,
-  }
+function createTry(name: string, ownerToken: string): LockRequest {
+  const ttls = { ttlMs: TTL_MS, waiterTtlMs: TTL_MS }
+  return createRequest(name, { ownerToken, weight: 1, capacity: 1, blocking: false, ...ttls })
 }
 
 /** Runs `work` with both clocks of this process shifted. The server's clock stays correct. */
@@ -56,8 +49,8 @@ async function withClocksShifted<T>(ms: number, work: () => Promise<T>): Promise
 async function warmUp(backend: Backend, name: string): Promise<void> {
   const { acquire, release } = bindCommands(backend)
   for (const ownerToken of ['warm-1', 'warm-2']) {
-    await acquire(createRequest(name, ownerToken))
-    await release(createRequest(name, ownerToken))
+    await acquire(createTry(name, ownerToken))
+    await release(createTry(name, ownerToken))
   }
 }
 
@@ -69,10 +62,10 @@ describe.for([
 
   test.skipIf(!url)('a client whose clocks ran ahead does not expire a live holder', async () => {
     const [holder, client] = [bindCommands(openBackend()), bindCommands(openBackend())]
-    await holder.acquire(createRequest('ahead', 'holder'))
-    for (const ownerToken of ['1', '2']) await client.acquire(createRequest('ahead', ownerToken))
+    await holder.acquire(createTry('ahead', 'holder'))
+    for (const ownerToken of ['1', '2']) await client.acquire(createTry('ahead', ownerToken))
     const result = await withClocksShifted(2 * TTL_MS, () =>
-      client.acquire(createRequest('ahead', '3')),
+      client.acquire(createTry('ahead', '3')),
     )
     expect(result).toMatchObject({ status: 'rejected' })
   })
@@ -83,14 +76,14 @@ describe.for([
       const paused = openBackend()
       await warmUp(paused, 'behind')
       const result = await withClocksShifted(-2 * TTL_MS, () =>
-        bindCommands(paused).acquire(createRequest('behind', 'holder')),
+        bindCommands(paused).acquire(createTry('behind', 'holder')),
       )
       expect(result).toMatchObject({ status: 'held' })
-      expect(
-        await bindCommands(openBackend()).acquire(createRequest('behind', 'other')),
-      ).toMatchObject({
-        status: 'rejected',
-      })
+      expect(await bindCommands(openBackend()).acquire(createTry('behind', 'other'))).toMatchObject(
+        {
+          status: 'rejected',
+        },
+      )
     },
   )
 })
@@ -104,9 +97,7 @@ test.skipIf(!mongodbUrl)(
     const BAD_VALUE = 2
     const data = { errorCode: BAD_VALUE, failCommands: ['update'] }
     await admin.command({ configureFailPoint: 'failCommand', mode: { times: 1 }, data })
-    expect(
-      await bindCommands(backend).acquire(createRequest('unsupported', 'holder')),
-    ).toMatchObject({
+    expect(await bindCommands(backend).acquire(createTry('unsupported', 'holder'))).toMatchObject({
       status: 'held',
     })
   },

@@ -1,7 +1,7 @@
 import fc from 'fast-check'
 import { expect, test } from 'vitest'
 import type { LockRequest, RequestRef, WaitingResult } from '../../../src/contract.ts'
-import { TOMBSTONE_TTL_MS, MAX_CAPACITY } from '../../../src/contract.ts'
+import { TOMBSTONE_TTL_MS } from '../../../src/contract.ts'
 import type {
   ClockReading,
   QueueEntry,
@@ -9,22 +9,15 @@ import type {
 } from '../../../src/backends/engine/lock-table.ts'
 import { LockTable } from '../../../src/backends/engine/lock-table.ts'
 import { Model } from './model.ts'
+import { createRequest } from '../../harness/helpers/commands.ts'
 
 const clockAt = (monotonicMs: number, wallMs = 1_000_000 + monotonicMs): ClockReading => ({
   monotonicMs,
   wallMs,
 })
 
-const createRequest = (ownerToken: string, overrides: Partial<LockRequest> = {}): LockRequest => ({
-  name: 'a',
-  ownerToken,
-  weight: MAX_CAPACITY,
-  capacity: MAX_CAPACITY,
-  ttlMs: 100,
-  waiterTtlMs: 50,
-  blocking: true,
-  ...overrides,
-})
+const requestBy = (ownerToken: string, overrides: Partial<LockRequest> = {}): LockRequest =>
+  createRequest('a', { ownerToken, ttlMs: 100, waiterTtlMs: 50, ...overrides })
 
 type Operation =
   | { readonly op: 'acquire'; readonly request: LockRequest }
@@ -304,37 +297,37 @@ test('a dead holder expires although two readings of the server clock alternate'
     // The client that reads the earlier time has a clock that is ahead.
     clientWallMs: 1_000_000 + ms + (aheadMs === 0 && ms > 0 ? 200 : 0),
   })
-  table.acquire(createRequest('dead'), read(0, 0))
+  table.acquire(requestBy('dead'), read(0, 0))
   for (let ms = 50; ms <= 1000; ms += 10) table.pruneAll(read(ms, ms % 20 === 0 ? 0 : 80))
   expect(table.entryCount).toBe(0)
 })
 
 test('a fencing token is the wall clock in microseconds, or the last token plus one if that is larger', () => {
   const table = new LockTable()
-  expect(table.acquire(createRequest('1'), clockAt(0, 5))).toMatchObject({ fencingToken: 5000 })
-  expect(table.acquire(createRequest('2'), clockAt(0, 5))).toMatchObject({ fencingToken: 5001 })
-  expect(table.acquire(createRequest('3'), clockAt(0, 1))).toMatchObject({ fencingToken: 5002 })
-  expect(table.acquire(createRequest('4'), clockAt(0, 6))).toMatchObject({ fencingToken: 6000 })
+  expect(table.acquire(requestBy('1'), clockAt(0, 5))).toMatchObject({ fencingToken: 5000 })
+  expect(table.acquire(requestBy('2'), clockAt(0, 5))).toMatchObject({ fencingToken: 5001 })
+  expect(table.acquire(requestBy('3'), clockAt(0, 1))).toMatchObject({ fencingToken: 5002 })
+  expect(table.acquire(requestBy('4'), clockAt(0, 6))).toMatchObject({ fencingToken: 6000 })
 })
 
 test('an owner token that is queued again while its old entry is retained keeps the new entry', () => {
   const table = new LockTable()
-  table.acquire(createRequest('1'), clockAt(0))
-  table.release(createRequest('1'), clockAt(0), 150)
-  const requeued = table.acquire(createRequest('1'), clockAt(120))
+  table.acquire(requestBy('1'), clockAt(0))
+  table.release(requestBy('1'), clockAt(0), 150)
+  const requeued = table.acquire(requestBy('1'), clockAt(120))
   expect(requeued).toMatchObject({ status: 'waiting', ahead: 1 })
-  expect(table.renew(createRequest('1'), 100, clockAt(155))).toMatchObject({
+  expect(table.renew(requestBy('1'), 100, clockAt(155))).toMatchObject({
     status: 'held',
     fencingToken: (requeued as WaitingResult).fencingToken,
   })
-  expect(table.release(createRequest('1'), clockAt(155))).toBe(true)
+  expect(table.release(requestBy('1'), clockAt(155))).toBe(true)
 })
 
 test('a retained entry is counted, even if its owner token has had another entry since', () => {
   const table = new LockTable()
-  table.acquire(createRequest('x'), clockAt(0))
+  table.acquire(requestBy('x'), clockAt(0))
   table.release({ name: 'a', ownerToken: 'x' }, clockAt(0), 300)
-  table.acquire(createRequest('x'), clockAt(0))
+  table.acquire(requestBy('x'), clockAt(0))
   table.pruneAll(clockAt(200))
   expect(table.entryCount).toBe(1)
   expect(LockTable.load(JSON.parse(JSON.stringify(table.dump())) as TableState).entryCount).toBe(1)
@@ -342,11 +335,11 @@ test('a retained entry is counted, even if its owner token has had another entry
 
 test('removeOwner removes all entries of the owner except retained ones', () => {
   const table = new LockTable()
-  table.acquire(createRequest('1'), clockAt(0), 'dead')
-  table.acquire(createRequest('2'), clockAt(0), 'dead')
-  table.acquire(createRequest('3'), clockAt(0), 'alive')
-  table.acquire(createRequest('4', { name: 'b' }), clockAt(0), 'dead')
-  table.release(createRequest('4', { name: 'b' }), clockAt(0), 500)
+  table.acquire(requestBy('1'), clockAt(0), 'dead')
+  table.acquire(requestBy('2'), clockAt(0), 'dead')
+  table.acquire(requestBy('3'), clockAt(0), 'alive')
+  table.acquire(requestBy('4', { name: 'b' }), clockAt(0), 'dead')
+  table.release(requestBy('4', { name: 'b' }), clockAt(0), 500)
   table.removeOwner('dead', clockAt(10))
   expect(table.getQueue('a')?.entries.map(({ ownerToken }) => ownerToken)).toEqual(['3'])
   expect(table.getEntry('3')).toMatchObject({ heldAt: 10 })
@@ -359,10 +352,10 @@ test('removeOwner removes all entries of the owner except retained ones', () => 
 test('removeOwner keeps a detached holder only if a result has reported its grant', () => {
   const table = new LockTable()
   const acquire = (name: string): unknown =>
-    table.acquire(createRequest(name, { name, detached: true }), clockAt(0), 'dead')
+    table.acquire(requestBy(name, { name, detached: true }), clockAt(0), 'dead')
   const promoted = ['unreported', 'renewed', 'repeated']
   for (const name of [...promoted, 'waiting'])
-    table.acquire(createRequest(`${name}0`, { name }), clockAt(0))
+    table.acquire(requestBy(`${name}0`, { name }), clockAt(0))
   for (const name of [...promoted, 'waiting', 'immediate']) acquire(name)
   for (const name of promoted) table.release({ name, ownerToken: `${name}0` }, clockAt(0))
   table.renew({ name: 'renewed', ownerToken: 'renewed' }, 100, clockAt(0))
@@ -379,17 +372,15 @@ test('the children of a dead holder keep its lock for the rest of the lease, or 
     [{ orphanGraceMs: 100 }, 100],
   ] as const) {
     const table = new LockTable()
-    table.acquire(createRequest('1', overrides), clockAt(0), 'dead')
+    table.acquire(requestBy('1', overrides), clockAt(0), 'dead')
     table.setHasChildren('dead', true)
     table.removeOwner('dead', clockAt(10))
     expect(
-      table.acquire(createRequest('2', { blocking: false }), clockAt(heldUntil - 1)),
+      table.acquire(requestBy('2', { blocking: false }), clockAt(heldUntil - 1)),
     ).toMatchObject({
       status: 'rejected',
     })
-    expect(
-      table.acquire(createRequest('2', { blocking: false }), clockAt(heldUntil)),
-    ).toMatchObject({
+    expect(table.acquire(requestBy('2', { blocking: false }), clockAt(heldUntil))).toMatchObject({
       status: 'held',
     })
   }
@@ -398,38 +389,38 @@ test('the children of a dead holder keep its lock for the rest of the lease, or 
 test('a retained entry expires by whichever clock is ahead: the wall clock or the monotonic one', () => {
   for (const expiredAt of [clockAt(10, 1_000_300), clockAt(300, 0)]) {
     const table = new LockTable()
-    table.acquire(createRequest('1'), clockAt(0))
-    table.acquire(createRequest('2', { waiterTtlMs: 1000 }), clockAt(0))
-    table.release(createRequest('1'), clockAt(0), 300)
+    table.acquire(requestBy('1'), clockAt(0))
+    table.acquire(requestBy('2', { waiterTtlMs: 1000 }), clockAt(0))
+    table.release(requestBy('1'), clockAt(0), 300)
     expect(table.inspect('a', clockAt(9, 1_000_299))?.holders).toMatchObject([
       { retained: true, remainingMs: 1 },
     ])
-    expect(table.renew(createRequest('2'), 1000, clockAt(9, 1_000_299))).toMatchObject({
+    expect(table.renew(requestBy('2'), 1000, clockAt(9, 1_000_299))).toMatchObject({
       status: 'waiting',
       retryAfterMs: 1,
     })
-    expect(LockTable.load(table.dump()).renew(createRequest('2'), 1000, expiredAt)).toMatchObject({
+    expect(LockTable.load(table.dump()).renew(requestBy('2'), 1000, expiredAt)).toMatchObject({
       status: 'held',
     })
     expect(table.inspect('a', expiredAt)?.holders).toMatchObject([{ retained: false }])
-    expect(table.renew(createRequest('2'), 1000, expiredAt)).toMatchObject({ status: 'held' })
+    expect(table.renew(requestBy('2'), 1000, expiredAt)).toMatchObject({ status: 'held' })
   }
 })
 
 test('a jump of the wall clock expires no lease, because that could cause two holders', () => {
   const table = new LockTable()
-  table.acquire(createRequest('1'), clockAt(0))
-  expect(table.acquire(createRequest('2', { blocking: false }), clockAt(99, 1e12))).toMatchObject({
+  table.acquire(requestBy('1'), clockAt(0))
+  expect(table.acquire(requestBy('2', { blocking: false }), clockAt(99, 1e12))).toMatchObject({
     status: 'rejected',
   })
-  expect(table.acquire(createRequest('2', { blocking: false }), clockAt(100))).toMatchObject({
+  expect(table.acquire(requestBy('2', { blocking: false }), clockAt(100))).toMatchObject({
     status: 'held',
   })
 })
 
 test('the unknown fields of a later version are preserved, in entries and in the state', () => {
   const table = LockTable.load({ ...new LockTable().dump(), season: 'spring' } as TableState)
-  table.acquire({ ...createRequest('1'), colour: 'red' } as LockRequest, clockAt(0))
+  table.acquire({ ...requestBy('1'), colour: 'red' } as LockRequest, clockAt(0))
   const entries = [expect.objectContaining({ ownerToken: '1', colour: 'red' })]
   expect(LockTable.load(table.dump()).dump()).toMatchObject({
     season: 'spring',
@@ -441,8 +432,8 @@ test('abandoned names are pruned as fast as new ones are created', () => {
   const table = new LockTable()
   for (let n = 0; n < 3000; n += 1) {
     const [retained, abandoned] = [
-      createRequest(`${n}`, { name: `lingers ${n}` }),
-      createRequest(`-${n}`, { name: `dies ${n}` }),
+      requestBy(`${n}`, { name: `lingers ${n}` }),
+      requestBy(`-${n}`, { name: `dies ${n}` }),
     ]
     table.acquire(retained, clockAt(n))
     table.release(retained, clockAt(n), 50)
@@ -450,9 +441,7 @@ test('abandoned names are pruned as fast as new ones are created', () => {
   }
   // Each name is needed for 100 ms at most.
   expect(table.entryCount).toBeLessThan(1000)
-  expect(
-    table.renew(createRequest('-2999', { name: 'dies 2999' }), 100, clockAt(3000)),
-  ).toMatchObject({
+  expect(table.renew(requestBy('-2999', { name: 'dies 2999' }), 100, clockAt(3000))).toMatchObject({
     status: 'held',
   })
 })
@@ -460,23 +449,23 @@ test('abandoned names are pruned as fast as new ones are created', () => {
 test('replicas that prune different names agree, even if the wall clock is set back', () => {
   const table = new LockTable()
   for (const name of ['a', 'b', 'c']) {
-    table.acquire(createRequest(name, { name }), clockAt(0))
-    table.release(createRequest(name, { name }), clockAt(0), 300)
+    table.acquire(requestBy(name, { name }), clockAt(0))
+    table.release(requestBy(name, { name }), clockAt(0), 300)
   }
   // The copy restarts its pruning round.
-  table.acquire(createRequest('d', { name: 'd' }), clockAt(0))
+  table.acquire(requestBy('d', { name: 'd' }), clockAt(0))
   const copy = LockTable.load(table.dump())
   for (const replica of [table, copy])
-    replica.acquire(createRequest('e', { name: 'e' }), clockAt(1, 2_000_000))
+    replica.acquire(requestBy('e', { name: 'e' }), clockAt(1, 2_000_000))
   for (const name of ['a', 'b', 'c'])
-    expect(table.acquire(createRequest('f', { name, blocking: false }), clockAt(2))).toEqual(
-      copy.acquire(createRequest('f', { name, blocking: false }), clockAt(2)),
+    expect(table.acquire(requestBy('f', { name, blocking: false }), clockAt(2))).toEqual(
+      copy.acquire(requestBy('f', { name, blocking: false }), clockAt(2)),
     )
 })
 
 test('a tombstone is removed once its acquire can no longer arrive', () => {
   const table = new LockTable()
-  table.release(createRequest('1'), clockAt(0), 0, true)
+  table.release(requestBy('1'), clockAt(0), 0, true)
   table.pruneAll(clockAt(TOMBSTONE_TTL_MS - 1))
   expect(table.dump().tombstones).toHaveLength(1)
   table.pruneAll(clockAt(TOMBSTONE_TTL_MS))
@@ -486,18 +475,18 @@ test('a tombstone is removed once its acquire can no longer arrive', () => {
 test('expired tombstones do not accumulate in a table that is never pruned', () => {
   const table = new LockTable()
   for (let index = 0; index < 1000; index += 1)
-    table.release(createRequest(`${index}`), clockAt((index * TOMBSTONE_TTL_MS) / 10), 0, true)
+    table.release(requestBy(`${index}`), clockAt((index * TOMBSTONE_TTL_MS) / 10), 0, true)
   expect(table.dump().tombstones.length).toBeLessThanOrEqual(20)
 })
 
 test('a repeated setHasChildren marks the locks that were granted since the previous one', () => {
   const table = new LockTable()
-  table.acquire(createRequest('other'), clockAt(0), 'other')
-  table.acquire(createRequest('promoted'), clockAt(0), 'parent')
+  table.acquire(requestBy('other'), clockAt(0), 'other')
+  table.acquire(requestBy('promoted'), clockAt(0), 'parent')
   table.setHasChildren('parent', true)
   expect(table.getEntry('promoted')?.hasChildren).toBe(false)
-  table.release(createRequest('other'), clockAt(0))
-  table.acquire(createRequest('new', { name: 'b' }), clockAt(0), 'parent')
+  table.release(requestBy('other'), clockAt(0))
+  table.acquire(requestBy('new', { name: 'b' }), clockAt(0), 'parent')
   const readFlags = (): unknown[] =>
     ['promoted', 'new'].map((ownerToken) => table.getEntry(ownerToken)?.hasChildren)
   for (const hasChildren of [true, false, true]) {

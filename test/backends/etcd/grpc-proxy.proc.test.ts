@@ -25,7 +25,7 @@ import {
   startGrpcProxy,
 } from '../../harness/servers/etcd.ts'
 import { closeAfterFile, closeAfterTest } from '../../harness/helpers/cleanup.ts'
-import { bindCommands } from '../../harness/helpers/commands.ts'
+import { bindCommands, createRequest } from '../../harness/helpers/commands.ts'
 
 const etcd = closeAfterFile(await Etcd.start())
 const proxy = closeAfterFile(await startGrpcProxy(etcd))
@@ -58,17 +58,7 @@ function createClient() {
   }
 }
 
-function createRequest(name: string): LockRequest {
-  return {
-    name,
-    ownerToken: realRuntime.token(),
-    weight: 1,
-    capacity: 1,
-    ttlMs: 60_000,
-    waiterTtlMs: 60_000,
-    blocking: true,
-  }
-}
+const ONLY_PERMIT = { weight: 1, capacity: 1 }
 
 async function readLeaseId(request: LockRequest): Promise<bigint> {
   return (await readRequestKeyValue(admin, request)).lease
@@ -122,12 +112,12 @@ test('releasing an unrelated lock does not free a permit of a full semaphore', a
 
 test('an acquire whose pooled lease was revoked takes a new one', async () => {
   const { acquire, release } = bindCommands(closeAfterTest(new EtcdBackend(createClient().client)))
-  const first = createRequest('revoked')
+  const first = createRequest('revoked', ONLY_PERMIT)
   await acquire(first)
   const id = await readLeaseId(first)
   await release(first)
   await admin.call('LeaseRevoke', { id })
-  expect(await acquire(createRequest('revoked'))).toMatchObject({ status: 'held' })
+  expect(await acquire(createRequest('revoked', ONLY_PERMIT))).toMatchObject({ status: 'held' })
 })
 
 test('after one refused keep-alive, an aged lease is replaced in a single round trip', async () => {
@@ -192,7 +182,7 @@ test('a holder and a waiter outlive their first leases, and the waiter is served
 
 test('a renewal with a shorter TTL does not shorten the lease', async () => {
   const { acquire, renew } = bindCommands(closeAfterTest(new EtcdBackend(createClient().client)))
-  const request = createRequest('longer')
+  const request = createRequest('longer', ONLY_PERMIT)
   await acquire(request)
   await renew(request, 3_600_000)
   expect(await renew(request, 60_000)).toMatchObject({ status: 'held' })
@@ -204,7 +194,7 @@ test('a renewal with a shorter TTL does not shorten the lease', async () => {
 test('a renewal that arrives late cannot undo a later keep-alive at a member', async () => {
   const { client } = createClient()
   const { acquire, renew } = bindCommands(closeAfterTest(new EtcdBackend(client)))
-  const request = createRequest('late')
+  const request = createRequest('late', ONLY_PERMIT)
   await acquire(request)
   const callProxy = client.callStreaming.bind(client)
   let delayedTxn: MessageInit<'TxnRequest'> = {}

@@ -14,7 +14,6 @@ import { join } from 'node:path'
 import { setTimeout as sleep } from 'node:timers/promises'
 import { expect, onTestFinished, test } from 'vitest'
 import type { LockRequest, HeldResult } from '../../../src/contract.ts'
-import { MAX_CAPACITY } from '../../../src/contract.ts'
 import { file } from '../../../src/backends/file/index.ts'
 import { encodeChecksummed, encodeLine } from '../../../src/backends/file/log-line.ts'
 import { LOG_FORMAT_VERSION } from '../../../src/backends/file/log.ts'
@@ -22,7 +21,7 @@ import { createInstanceId } from '../../../src/backends/file/peers.ts'
 import type { Lease } from '../../../src/index.ts'
 import { connect } from '../../harness/connect.ts'
 import { closeAfterTest } from '../../harness/helpers/cleanup.ts'
-import { bindCommands } from '../../harness/helpers/commands.ts'
+import { bindCommands, createRequest } from '../../harness/helpers/commands.ts'
 import { NO_SMALL_DISK, SmallDisk } from '../../harness/servers/small-disk.ts'
 import type { Worker } from '../../harness/helpers/workers.ts'
 import { startWorker, startWorkers, createTempDirectory } from '../../harness/helpers/workers.ts'
@@ -158,9 +157,9 @@ test('a disk that is full during a rotation fails all commands, and loses nothin
   const backends = [1, 2, 3].map(() => file({ directory: store }))
   onTestFinished(async () => void (await Promise.all(backends.map((backend) => backend.close()))))
   const [first, second, third] = backends
-  const holder = createRequest('holder')
+  const holder = requestBy('holder')
   const { fencingToken } = (await bindCommands(first!).acquire(holder)) as HeldResult
-  expect((await bindCommands(second!).acquire(createRequest('waiter'))).status).toBe('waiting')
+  expect((await bindCommands(second!).acquire(requestBy('waiter'))).status).toBe('waiting')
   const now = { monotonicMs: 0, wallMs: 0 }
   appendFileSync(join(store, 'log.1'), encodeLine({ instance: 'x', now, ops: [{ op: 'seal' }] }))
   disk.fill()
@@ -168,11 +167,11 @@ test('a disk that is full during a rotation fails all commands, and loses nothin
     await expect(bindCommands(first!).renew(holder, 60_000)).rejects.toMatchObject({
       code: 'STORE_FULL',
     })
-    await expect(bindCommands(second!).acquire(createRequest('late'))).rejects.toMatchObject({
+    await expect(bindCommands(second!).acquire(requestBy('late'))).rejects.toMatchObject({
       code: 'STORE_FULL',
     })
   }
-  await expect(bindCommands(third!).acquire(createRequest('newcomer'))).rejects.toMatchObject({
+  await expect(bindCommands(third!).acquire(requestBy('newcomer'))).rejects.toMatchObject({
     code: 'STORE_FULL',
   })
   disk.free()
@@ -180,16 +179,16 @@ test('a disk that is full during a rotation fails all commands, and loses nothin
     status: 'held',
     fencingToken,
   })
-  expect(await bindCommands(second!).renew(createRequest('waiter'), 60_000)).toMatchObject({
+  expect(await bindCommands(second!).renew(requestBy('waiter'), 60_000)).toMatchObject({
     status: 'waiting',
     ahead: 1,
   })
-  expect(await bindCommands(third!).acquire(createRequest('newcomer'))).toMatchObject({
+  expect(await bindCommands(third!).acquire(requestBy('newcomer'))).toMatchObject({
     status: 'waiting',
     ahead: 2,
   })
   expect(await bindCommands(first!).release(holder)).toBe(true)
-  expect(await bindCommands(second!).renew(createRequest('waiter'), 60_000)).toMatchObject({
+  expect(await bindCommands(second!).renew(requestBy('waiter'), 60_000)).toMatchObject({
     status: 'held',
   })
   expect(readdirSync(store).filter((name) => name.startsWith('tmp.'))).toEqual([])
@@ -284,17 +283,7 @@ test('a holder loses its lease when its file system is unmounted, and a read-onl
     })
 })
 
-function createRequest(ownerToken: string): LockRequest {
-  return {
-    name: 'a',
-    ownerToken,
-    weight: MAX_CAPACITY,
-    capacity: MAX_CAPACITY,
-    ttlMs: 60_000,
-    waiterTtlMs: 60_000,
-    blocking: true,
-  }
-}
+const requestBy = (ownerToken: string): LockRequest => createRequest('a', { ownerToken })
 
 async function repeatUntilError(work: () => Promise<unknown>): Promise<unknown> {
   for (let round = 0; round < 1000; round += 1) {

@@ -17,7 +17,7 @@ import {
 } from '../../harness/helpers/differential.ts'
 import { closeAfterTest } from '../../harness/helpers/cleanup.ts'
 import { startOrSkipFile } from '../../harness/helpers/installed-server.ts'
-import { bindCommands } from '../../harness/helpers/commands.ts'
+import { bindCommands, createRequest } from '../../harness/helpers/commands.ts'
 import { IS_QUICK } from '../../harness/helpers/settings.ts'
 
 const server = await startOrSkipFile('PostgreSQL', () => DatabaseServer.start(POSTGRES))
@@ -207,25 +207,22 @@ describe('postgres', () => {
   test('for single commands, fencing tokens increase, leases expire, and a tombstone rejects a late acquire', async () => {
     const backend = closeAfterTest(createBackend())
     const { acquire, release } = bindCommands(backend)
-    const createRequest = (ownerToken: string) => ({
-      name: 'short',
-      ownerToken,
-      ...requestDefaults,
-    })
+    const requestBy = (ownerToken: string) =>
+      createRequest('short', { ownerToken, ...requestDefaults })
     await setClock(START_MS)
     for (const [index, ownerToken] of ['first', 'second', 'third'].entries()) {
-      expect(await acquire(createRequest(ownerToken))).toMatchObject({
+      expect(await acquire(requestBy(ownerToken))).toMatchObject({
         status: 'held',
         fencingToken: START_MS * 1000 + index,
       })
-      expect(await release(createRequest('stranger'), 0)).toBe(false)
+      expect(await release(requestBy('stranger'), 0)).toBe(false)
       if (ownerToken === 'third') await setClock(START_MS + requestDefaults.ttlMs)
-      expect(await release(createRequest(ownerToken), 0)).toBe(ownerToken !== 'third')
+      expect(await release(requestBy(ownerToken), 0)).toBe(ownerToken !== 'third')
     }
     await backend.execute([
-      { op: 'release', ref: createRequest('late'), retainMs: 0, tombstone: true },
+      { op: 'release', ref: requestBy('late'), retainMs: 0, tombstone: true },
     ])[0]
-    expect(await acquire(createRequest('late'))).toMatchObject({ status: 'not-found' })
+    expect(await acquire(requestBy('late'))).toMatchObject({ status: 'not-found' })
   })
 
   test('a rejected tryAcquire writes nothing, and neither does an early renewal of a waiter', async () => {

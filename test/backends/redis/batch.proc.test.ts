@@ -14,7 +14,7 @@ import type { Command, LockRequest } from '../../../src/contract.ts'
 import { connect } from '../../harness/connect.ts'
 import { closeAfterFile, closeAfterTest } from '../../harness/helpers/cleanup.ts'
 import { RedisServer } from '../../harness/servers/redis.ts'
-import { bindCommands } from '../../harness/helpers/commands.ts'
+import { bindCommands, createRequest } from '../../harness/helpers/commands.ts'
 import type { Runtime } from '../../../src/runtime/runtime.ts'
 import { realRuntime } from '../../../src/runtime/runtime.ts'
 import {
@@ -40,16 +40,8 @@ function createStoppedRuntime(): Runtime {
   }
 }
 
-function createRequest(name: string, ownerToken: string): LockRequest {
-  return {
-    name,
-    ownerToken,
-    weight: 1,
-    capacity: 1,
-    ttlMs: 60_000,
-    waiterTtlMs: 60_000,
-    blocking: true,
-  }
+function createPermit(name: string, ownerToken: string): LockRequest {
+  return createRequest(name, { ownerToken, weight: 1, capacity: 1 })
 }
 
 test('each name has its own call, and a burst is pipelined in parts of 32', async () => {
@@ -108,7 +100,7 @@ test('a corrupt key does not fail the other names of its batch', async () => {
   const backend = closeAfterTest(new RedisBackend(adaptClient(admin)))
   await admin.set('holdfast:{text}', 'é')
   const acquires = ['one', 'text', 'two'].map(
-    (name) => ({ op: 'acquire', request: createRequest(name, name) }) as const,
+    (name) => ({ op: 'acquire', request: createPermit(name, name) }) as const,
   )
   const outcomes = await Promise.allSettled(backend.execute<Command>(acquires))
   expect(outcomes.map(({ status }) => status)).toEqual(['fulfilled', 'rejected', 'fulfilled'])
@@ -117,21 +109,21 @@ test('a corrupt key does not fail the other names of its batch', async () => {
 
 test('after the server evicts the head key of a queue, later requests hold and wait as usual', async () => {
   const { acquire, renew } = bindCommands(closeAfterTest(new RedisBackend(adaptClient(admin))))
-  for (const ownerToken of ['1', '2']) await acquire(createRequest('evicted', ownerToken))
+  for (const ownerToken of ['1', '2']) await acquire(createPermit('evicted', ownerToken))
   await admin.del('holdfast:{evicted}')
-  expect(await acquire(createRequest('evicted', '3'))).toMatchObject({ status: 'held' })
-  expect(await acquire(createRequest('evicted', '4'))).toMatchObject({
+  expect(await acquire(createPermit('evicted', '3'))).toMatchObject({ status: 'held' })
+  expect(await acquire(createPermit('evicted', '4'))).toMatchObject({
     status: 'waiting',
     ahead: 1,
   })
-  expect(await renew(createRequest('evicted', '3'), 60_000)).toMatchObject({ status: 'held' })
+  expect(await renew(createPermit('evicted', '3'), 60_000)).toMatchObject({ status: 'held' })
   await admin.flushall()
 })
 
 test('a key of the wrong type fails only its own name, and is not overwritten', async () => {
   const backend = closeAfterTest(new RedisBackend(adaptClient(admin)))
   await admin.hset('holdfast:{other}', 'field', 'value')
-  const [intact, corrupt] = [createRequest('mine', 'id'), createRequest('other', 'id')]
+  const [intact, corrupt] = [createPermit('mine', 'id'), createPermit('other', 'id')]
   await bindCommands(backend).acquire(intact)
   for (const commands of [
     [intact, corrupt].map((ref) => ({ op: 'renew', ref, ttlMs: 60_000 }) as const),
@@ -149,12 +141,8 @@ test.each(['holdfast:{other}', 'holdfast:{other}:requests'])(
   'if another program overwrites %s, the results for other names do not change',
   async (key) => {
     const backend = closeAfterTest(new RedisBackend(adaptClient(admin)))
-    const [intact, corrupt] = [createRequest('mine', 'id'), createRequest('other', 'id')]
-    for (const request of [
-      intact,
-      corrupt,
-      { ...createRequest('other', 'second'), blocking: true },
-    ])
+    const [intact, corrupt] = [createPermit('mine', 'id'), createPermit('other', 'id')]
+    for (const request of [intact, corrupt, { ...createPermit('other', 'second'), blocking: true }])
       await bindCommands(backend).acquire(request)
     await admin.set(key, '')
     const renewals = [intact, corrupt].map((ref) => ({ op: 'renew', ref, ttlMs: 60_000 }) as const)
@@ -169,8 +157,8 @@ test('when the server is out of memory, a release in a batch with a renewal is a
   const backend = closeAfterTest(new RedisBackend(adaptClient(admin)))
   const { acquire } = bindCommands(backend)
   const [renewed, released] = [
-    createRequest('renewed', 'holder'),
-    createRequest('released', 'holder'),
+    createPermit('renewed', 'holder'),
+    createPermit('released', 'holder'),
   ]
   for (const request of [renewed, released]) {
     await acquire(request)
@@ -223,7 +211,7 @@ function createRecordingSender(
     (_, reply) => reply,
   )
   const acquire = (...names: string[]): Promise<unknown>[] =>
-    batchSender.send(names.map((name) => ({ op: 'acquire', request: createRequest(name, 'id') })))
+    batchSender.send(names.map((name) => ({ op: 'acquire', request: createPermit(name, 'id') })))
   return { calls, sizes, acquire }
 }
 

@@ -9,8 +9,24 @@ import type {
   QueueSnapshot,
   Op,
 } from '../../../src/contract.ts'
+import { MAX_CAPACITY } from '../../../src/contract.ts'
+import { realRuntime } from '../../../src/runtime/runtime.ts'
 
 type Executor = Pick<Backend, 'execute'>
+
+/** Creates a blocking request for an exclusive lock, with a new owner token and TTLs of a minute. */
+export function createRequest(name: string, overrides: Partial<LockRequest> = {}): LockRequest {
+  return {
+    name,
+    ownerToken: realRuntime.token(),
+    weight: MAX_CAPACITY,
+    capacity: MAX_CAPACITY,
+    ttlMs: 60_000,
+    waiterTtlMs: 60_000,
+    blocking: true,
+    ...overrides,
+  }
+}
 
 /** Executes a single command in a batch of its own. */
 export function executeSingle<C extends Command>(

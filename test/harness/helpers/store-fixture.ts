@@ -4,10 +4,10 @@ import { CasBackend } from '../../../src/backends/cas/backend.ts'
 import { RequestBatcher } from '../../../src/backends/cas/batch.ts'
 import type { Store } from '../../../src/backends/cas/index.ts'
 import type { Backend, LockRequest, AcquireResult } from '../../../src/contract.ts'
-import { MAX_CAPACITY } from '../../../src/contract.ts'
 import type { SimulatedRuntime } from '../../../src/testing/simulated.ts'
 import { SimulatedTime } from '../../../src/testing/simulated.ts'
 import type { Runtime } from '../../../src/runtime/runtime.ts'
+import { createRequest } from './commands.ts'
 
 export interface StoreOptions {
   /** The probability that a write is rejected as a conflict. */
@@ -156,17 +156,9 @@ export class StoreFixture {
   }
 
   createRequest(overrides: Partial<LockRequest> = {}): LockRequest {
-    const id = `entry-${(this.#requestCount += 1)}`
-    return {
-      name: 'a',
-      ownerToken: id,
-      weight: MAX_CAPACITY,
-      capacity: MAX_CAPACITY,
-      ttlMs: 1000,
-      waiterTtlMs: 1000,
-      blocking: false,
-      ...overrides,
-    }
+    const ownerToken = `entry-${(this.#requestCount += 1)}`
+    const defaults = { ownerToken, ttlMs: 1000, waiterTtlMs: 1000, blocking: false }
+    return createRequest('a', { ...defaults, ...overrides })
   }
 
   sendAcquire(

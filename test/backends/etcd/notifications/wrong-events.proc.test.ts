@@ -6,10 +6,10 @@ import { EtcdBackend, EtcdClient } from '../../../../src/backends/etcd/index.ts'
 import type { Message } from '../../../../src/backends/etcd/grpc/rpc.ts'
 import { EVENT_TYPE } from '../../../../src/backends/etcd/grpc/rpc.ts'
 import type { LockRequest } from '../../../../src/contract.ts'
-import { realRuntime } from '../../../../src/runtime/runtime.ts'
 import { Etcd, readRequestKeyValue } from '../../../harness/servers/etcd.ts'
 import { closeAfterFile, closeAfterTest } from '../../../harness/helpers/cleanup.ts'
 import {
+  createRequest,
   recordBackendEvents,
   bindCommands,
   dropContention,
@@ -20,16 +20,8 @@ const { endpoints } = closeAfterFile(await Etcd.start())
 const admin = closeAfterFile(new EtcdClient({ endpoints }))
 const otherClient = bindCommands(closeAfterFile(new EtcdBackend(new EtcdClient({ endpoints }))))
 
-function createRequest(name: string, capacity = 1, blocking = true): LockRequest {
-  return {
-    name,
-    ownerToken: realRuntime.token(),
-    weight: 1,
-    capacity,
-    ttlMs: TTL_MS,
-    waiterTtlMs: TTL_MS,
-    blocking,
-  }
+function createPermit(name: string, capacity = 1, blocking = true): LockRequest {
+  return createRequest(name, { weight: 1, capacity, ttlMs: TTL_MS, waiterTtlMs: TTL_MS, blocking })
 }
 
 /** Builds an event about an existing key, at a revision that etcd has not reached. */
@@ -101,14 +93,14 @@ async function acquireAndWatch(request: LockRequest) {
 }
 
 test('an acquire is refused although the cached queue lacks a holder', async () => {
-  const [holder, other] = [createRequest('acquire', 2), createRequest('acquire', 2)]
+  const [holder, other] = [createPermit('acquire', 2), createPermit('acquire', 2)]
   await otherClient.acquire(holder)
   await otherClient.acquire(other)
   // Only a waiter makes its client cache the queue.
-  const { acquire, inject } = await acquireAndWatch(createRequest('acquire', 2))
+  const { acquire, inject } = await acquireAndWatch(createPermit('acquire', 2))
   inject(await forgeEvent('delete', other))
   inject(await forgeEvent('delete', holder))
-  expect(await acquire(createRequest('acquire', 2, false))).toMatchObject({
+  expect(await acquire(createPermit('acquire', 2, false))).toMatchObject({
     status: 'rejected',
     reason: 'busy',
   })
@@ -118,9 +110,9 @@ test.each([1, 2])(
   'a waiter keeps waiting although the cached queue lacks one of %i holders',
   async (capacity) => {
     const name = `promotion ${capacity}`
-    const holders = Array.from({ length: capacity }, () => createRequest(name, capacity))
+    const holders = Array.from({ length: capacity }, () => createPermit(name, capacity))
     for (const holder of holders) await otherClient.acquire(holder)
-    const waiter = createRequest(name, capacity)
+    const waiter = createPermit(name, capacity)
     const { renew, inject, events } = await acquireAndWatch(waiter)
     inject(await forgeEvent('delete', holders[0]!))
     expect(events).toHaveLength(1)
@@ -135,17 +127,17 @@ test.each([
   'another capacity is refused although the %s cached request is from another lock',
   async (position, isOnly) => {
     const [ownRequest, foreign] = [
-      createRequest(`capacity ${position}`, 2),
-      createRequest(`foreign ${position}`),
+      createPermit(`capacity ${position}`, 2),
+      createPermit(`foreign ${position}`),
     ]
     await otherClient.acquire(foreign)
-    const holders = [1, 2].map(() => createRequest(ownRequest.name, 2))
+    const holders = [1, 2].map(() => createPermit(ownRequest.name, 2))
     for (const holder of holders) await otherClient.acquire(holder)
     const { acquire, inject } = await acquireAndWatch(ownRequest)
     const deletions = [...holders, ownRequest].map((each) => forgeEvent('delete', each))
     const events = [...(await Promise.all(deletions)), await forgeEvent('put', foreign)]
     inject(...events, ...(isOnly ? [] : [await forgeEvent('put', ownRequest)]))
-    expect(await acquire(createRequest(ownRequest.name))).toMatchObject({
+    expect(await acquire(createPermit(ownRequest.name))).toMatchObject({
       status: 'rejected',
       reason: 'capacity-mismatch',
     })
@@ -153,7 +145,7 @@ test.each([
 )
 
 test('a waiter is still notified of its turn after a false deletion of its blocker', async () => {
-  const [holder, waiter] = [createRequest('blocker'), createRequest('blocker')]
+  const [holder, waiter] = [createPermit('blocker'), createPermit('blocker')]
   await otherClient.acquire(holder)
   const { renew, inject, events } = await acquireAndWatch(waiter)
   inject(await forgeEvent('delete', holder))
@@ -164,7 +156,7 @@ test('a waiter is still notified of its turn after a false deletion of its block
 })
 
 test('a holder survives a false deletion event, and is still notified of a real one', async () => {
-  const holder = createRequest('deleted')
+  const holder = createPermit('deleted')
   const { renew, inject, events } = await acquireAndWatch(holder)
   inject(await forgeEvent('delete', holder))
   expect(events.splice(0)).toHaveLength(1)
@@ -175,7 +167,7 @@ test('a holder survives a false deletion event, and is still notified of a real 
 })
 
 test('with correct events, a mutex is handed over in one transaction', async () => {
-  const [holder, waiter] = [createRequest('fast path'), createRequest('fast path')]
+  const [holder, waiter] = [createPermit('fast path'), createPermit('fast path')]
   await otherClient.acquire(holder)
   const { renew, client, events } = await acquireAndWatch(waiter)
   await otherClient.release(holder)

@@ -7,8 +7,7 @@ import { EtcdLeases } from '../../../../src/backends/etcd/queue/leases.ts'
 import type { MessageInit, Method } from '../../../../src/backends/etcd/grpc/rpc.ts'
 import type { LockRequest } from '../../../../src/contract.ts'
 import { DEFAULT_TTL_MS, MAX_CAPACITY } from '../../../../src/contract.ts'
-import { realRuntime } from '../../../../src/runtime/runtime.ts'
-import { bindCommands } from '../../../harness/helpers/commands.ts'
+import { bindCommands, createRequest } from '../../../harness/helpers/commands.ts'
 import { Etcd, readRequestKeyValue } from '../../../harness/servers/etcd.ts'
 import { closeAfterFile, closeAfterTest } from '../../../harness/helpers/cleanup.ts'
 
@@ -17,19 +16,6 @@ const admin = closeAfterFile(new EtcdClient({ endpoints }))
 
 const READER = { weight: 1 }
 const PERMIT = { weight: 1, capacity: 100, ttlMs: DEFAULT_TTL_MS }
-
-function createRequest(name: string, overrides: Partial<LockRequest> = {}): LockRequest {
-  return {
-    name,
-    ownerToken: realRuntime.token(),
-    weight: MAX_CAPACITY,
-    capacity: MAX_CAPACITY,
-    ttlMs: 60_000,
-    waiterTtlMs: 60_000,
-    blocking: true,
-    ...overrides,
-  }
-}
 
 function createRequests(count: number, name: string, overrides?: Partial<LockRequest>) {
   return Array.from({ length: count }, () => createRequest(name, overrides))

@@ -2,7 +2,7 @@
 import { expect, test, vi } from 'vitest'
 import { EtcdBackend, EtcdClient } from '../../../../src/backends/etcd/index.ts'
 import type { MessageInit } from '../../../../src/backends/etcd/grpc/rpc.ts'
-import type { LockRequest, WaitingResult } from '../../../../src/contract.ts'
+import type { WaitingResult } from '../../../../src/contract.ts'
 import { MAX_CAPACITY } from '../../../../src/contract.ts'
 import { realRuntime } from '../../../../src/runtime/runtime.ts'
 import { connect } from '../../../harness/connect.ts'
@@ -10,6 +10,7 @@ import { Etcd, LONG_TIMEOUT } from '../../../harness/servers/etcd.ts'
 import { closeAfterFile, closeAfterTest } from '../../../harness/helpers/cleanup.ts'
 import {
   bindCommands,
+  createRequest,
   dropContention,
   recordBackendEvents,
 } from '../../../harness/helpers/commands.ts'
@@ -43,11 +44,6 @@ function createBackend() {
       .flatMap(({ requestRange }) => (requestRange?.rangeEnd ? requestRange : []))
   const events = recordBackendEvents(backend)
   return { backend, calls, watchEvents, takeRangeReads, events, ...bindCommands(backend) }
-}
-
-function createRequest(name: string, kind = WRITER): LockRequest {
-  const timing = { ttlMs: TTL_MS, waiterTtlMs: TTL_MS, blocking: true }
-  return { name, ownerToken: realRuntime.token(), ...kind, ...timing }
 }
 
 /** Fills a queue from one backend, and appends a request of the given kind from another. */

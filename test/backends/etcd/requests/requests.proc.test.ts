@@ -2,7 +2,6 @@
 import { setTimeout as sleep } from 'node:timers/promises'
 import { expect, test, vi } from 'vitest'
 import type { RequestRef } from '../../../../src/contract.ts'
-import { MAX_CAPACITY } from '../../../../src/contract.ts'
 import { EtcdBackend, EtcdClient } from '../../../../src/backends/etcd/index.ts'
 import { KeyLayout } from '../../../../src/backends/etcd/queue/keys.ts'
 import { EtcdLeases } from '../../../../src/backends/etcd/queue/leases.ts'
@@ -22,7 +21,7 @@ import {
 } from '../../../harness/servers/etcd.ts'
 import { closeAfterFile, closeAfterTest } from '../../../harness/helpers/cleanup.ts'
 import { acquireDuringOutage } from '../../../harness/helpers/outage.ts'
-import { bindCommands } from '../../../harness/helpers/commands.ts'
+import { bindCommands, createRequest } from '../../../harness/helpers/commands.ts'
 
 const cluster = closeAfterFile(await Etcd.start())
 const admin = closeAfterFile(new EtcdClient({ endpoints: cluster.endpoints }))
@@ -44,17 +43,6 @@ function connectLocks(options = {}): Locks {
   )
 }
 
-const createRequest = (name: string, metadata = '') => {
-  const timing = { ttlMs: 60_000, waiterTtlMs: 60_000, blocking: true }
-  return {
-    name,
-    ownerToken: realRuntime.token(),
-    weight: MAX_CAPACITY,
-    capacity: MAX_CAPACITY,
-    metadata,
-    ...timing,
-  }
-}
 const readKeys = async () =>
   (
     await admin.call('Range', {
@@ -244,7 +232,7 @@ test.each([
   async (_, length) => {
     const requests = [
       createRequest('small'),
-      createRequest('large', 'x'.repeat(length)),
+      createRequest('large', { metadata: 'x'.repeat(length) }),
       createRequest('other'),
     ]
     const { backend, release } = createBackend()

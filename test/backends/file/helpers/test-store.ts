@@ -11,11 +11,13 @@ import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { expect, onTestFinished } from 'vitest'
 import type { Backend, LockRequest, HeldResult } from '../../../../src/contract.ts'
-import { MAX_CAPACITY } from '../../../../src/contract.ts'
 import type { FileOptions } from '../../../../src/backends/file/index.ts'
 import { file } from '../../../../src/backends/file/index.ts'
 import { encodeLine } from '../../../../src/backends/file/log-line.ts'
-import { bindCommands } from '../../../harness/helpers/commands.ts'
+import {
+  bindCommands,
+  createRequest as createAnyRequest,
+} from '../../../harness/helpers/commands.ts'
 import type { FakeClock } from './fake-clock.ts'
 import { fakeClock } from './fake-clock.ts'
 
@@ -25,14 +27,8 @@ let requestCount = 0
 
 export function createRequest(overrides: Partial<LockRequest> = {}): LockRequest {
   requestCount += 1
-  const defaults = {
-    weight: MAX_CAPACITY,
-    capacity: MAX_CAPACITY,
-    ttlMs: TTL_MS,
-    waiterTtlMs: TTL_MS,
-    blocking: false,
-  }
-  return { name: 'a', ownerToken: `token-${requestCount}`, ...defaults, ...overrides }
+  const defaults = { ttlMs: TTL_MS, waiterTtlMs: TTL_MS, blocking: false }
+  return createAnyRequest('a', { ownerToken: `token-${requestCount}`, ...defaults, ...overrides })
 }
 
 export interface TestStore {
