@@ -16,7 +16,6 @@ import {
   POSTGRES,
   withArgs,
   withFakeClock,
-  postgresStandby,
   initiateReplicaSet,
 } from '../../test/harness/servers/database.ts'
 import { waitForLeader } from '../../test/harness/servers/etcd-leader.ts'
@@ -24,6 +23,7 @@ import { Etcd } from '../../test/harness/servers/etcd.ts'
 import { startMariadb } from '../../test/harness/servers/mariadb.ts'
 import { sendCommand } from '../../test/harness/servers/redis-groups.ts'
 import { RedisServer } from '../../test/harness/servers/redis.ts'
+import { startPostgresStandby } from '../../test/harness/servers/replication.ts'
 import { TcpProxy } from '../../test/harness/proxies/tcp-proxy.ts'
 
 export interface Servers {
@@ -89,7 +89,7 @@ async function startMariadbWithTable(spec: ServerSpec): Promise<DatabaseServer> 
   return server
 }
 
-function dropPostgres(port: number): Promise<void> {
+function dropPostgres(port: number): Promise<unknown> {
   const statements = [
     'DROP SCHEMA IF EXISTS holdfast CASCADE',
     'DROP TABLE IF EXISTS syncguard_locks, syncguard_fence_counters',
@@ -231,11 +231,7 @@ END $$`
 async function postgresPair({ isSynchronous }: { isSynchronous: boolean }): Promise<Servers> {
   const primary = await startPostgres(POSTGRES)
   const proxy = await TcpProxy.start(primary.port)
-  const standby = await DatabaseServer.start(postgresStandby(proxy.port))
-  if (isSynchronous) {
-    await queryPostgres(primary.port, "ALTER SYSTEM SET synchronous_standby_names = '*'")
-    await queryPostgres(primary.port, 'SELECT pg_reload_conf()')
-  }
+  const standby = await startPostgresStandby(proxy.port, { isSynchronous })
   return {
     ports: [primary.port],
     async stopReplication() {

@@ -7,7 +7,6 @@ import {
   MONGODB_MEMBER,
   POSTGRES,
   pgbouncer,
-  postgresStandby,
   initiateReplicaSet,
 } from '../../test/harness/servers/database.ts'
 import { ETCD_DEFAULTS, Etcd } from '../../test/harness/servers/etcd.ts'
@@ -19,6 +18,7 @@ import {
   SentinelGroup,
   sendCommand,
 } from '../../test/harness/servers/redis-groups.ts'
+import { startPostgresStandby } from '../../test/harness/servers/replication.ts'
 import { eventually } from '../../test/harness/clocks/host-clock.ts'
 import { TcpProxy } from '../../test/harness/proxies/tcp-proxy.ts'
 import type { Connect } from './probe.ts'
@@ -182,30 +182,20 @@ export async function startPostgres(own: Own): Promise<SingleServer> {
   return addEndpoint(own, fromDatabase(server, 'SIGINT'), describePostgres)
 }
 
-export async function startReplicatedPostgres(own: Own): Promise<ReplicatedServer> {
+export async function startReplicatedPostgres(
+  own: Own,
+  { isSynchronous = false } = {},
+): Promise<ReplicatedServer> {
   const primary = await startPostgres(own)
   const replication = own(await TcpProxy.start(primary.server.port))
-  const { port } = own(await DatabaseServer.start(postgresStandby(replication.port)))
-  const promote = (): Promise<void> => queryPostgres(port, 'SELECT pg_promote()')
+  const { port } = own(await startPostgresStandby(replication.port, { isSynchronous }))
+  const promote = async (): Promise<void> => void (await queryPostgres(port, 'SELECT pg_promote()'))
   return { ...primary, replication, replicaPort: port, promote }
 }
 
 /** Only the first primary waits for a standby. The promoted standby commits alone. */
-export async function startSynchronousPostgres(own: Own): Promise<ReplicatedServer> {
-  const deployment = await startReplicatedPostgres(own)
-  const { port } = deployment.server
-  await queryPostgres(port, "ALTER SYSTEM SET synchronous_standby_names = '*'")
-  await queryPostgres(port, 'SELECT pg_reload_conf()')
-  const isSynchronous = (): Promise<boolean> =>
-    queryPostgres(
-      port,
-      "DO $$ BEGIN ASSERT EXISTS (SELECT FROM pg_stat_replication WHERE sync_state = 'sync'); END $$",
-    ).then(
-      () => true,
-      () => false,
-    )
-  await eventually(isSynchronous, 'a synchronous standby')
-  return deployment
+export function startSynchronousPostgres(own: Own): Promise<ReplicatedServer> {
+  return startReplicatedPostgres(own, { isSynchronous: true })
 }
 
 export async function startPgbouncer(own: Own): Promise<SingleServer> {

@@ -4,6 +4,7 @@ import { afterAll, beforeAll, describe, expect, test } from 'vitest'
 import { queryMysql } from '../harness/servers/admin.ts'
 import { DatabaseServer, SECURED_MARIADB, withArgs } from '../harness/servers/database.ts'
 import { startMariadb } from '../harness/servers/mariadb.ts'
+import { startMariadbReplication } from '../harness/servers/replication.ts'
 import { closeAfterTest } from '../harness/helpers/cleanup.ts'
 import {
   expectFixed,
@@ -104,14 +105,8 @@ describe.skipIf(DatabaseServer.isMissing(SECURED_MARIADB))('mysql', () => {
       await readError(`${url}?ssl=true`, 'remove ssl from the URL')
       await expectLock(url)
 
-      const position = await query('SHOW MASTER STATUS')
-      await queryMysql(
-        replica.port,
-        'SET GLOBAL server_id = 2, GLOBAL read_only = ON',
-        `CHANGE MASTER TO MASTER_HOST = '127.0.0.1', MASTER_PORT = ${server.port}, MASTER_USER = 'root',
-        MASTER_USE_GTID = no, MASTER_LOG_FILE = '${position!['File']}', MASTER_LOG_POS = ${position!['Position']}`,
-        'START SLAVE',
-      )
+      await queryMysql(replica.port, 'SET GLOBAL server_id = 2, GLOBAL read_only = ON')
+      await startMariadbReplication({ primary: server.port, replica: replica.port })
       await readError(url, 'use the URL of the primary')
       await expectFixed(getUrl(), 'use the URL of the primary')
 

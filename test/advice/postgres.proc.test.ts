@@ -2,12 +2,8 @@
 import { readFileSync, writeFileSync } from 'node:fs'
 import { describe, expect, test } from 'vitest'
 import { queryPostgres } from '../harness/servers/admin.ts'
-import {
-  DatabaseServer,
-  POSTGRES,
-  pgbouncer,
-  postgresStandby,
-} from '../harness/servers/database.ts'
+import { DatabaseServer, POSTGRES, pgbouncer } from '../harness/servers/database.ts'
+import { startPostgresStandby } from '../harness/servers/replication.ts'
 import { admin, server, serverUrl, urlForPort, useServer } from '../backends/postgres/helpers.ts'
 import { CliProcess } from '../harness/helpers/cli.ts'
 import { closeAfterTest } from '../harness/helpers/cleanup.ts'
@@ -130,7 +126,7 @@ describe.skipIf(DatabaseServer.isMissing(POSTGRES))('postgres', () => {
 
   test('a standby: the primary, and synchronous replication', async () => {
     await expectLock(serverUrl())
-    const standby = closeAfterTest(await DatabaseServer.start(postgresStandby(server.port)))
+    const standby = closeAfterTest(await startPostgresStandby(server.port))
     await readError(urlForPort(standby.port), 'use the URL of the primary')
     await readFinding(urlForPort(standby.port), 'use the URL of the primary')
     await expectFixed(serverUrl(), 'use the URL of the primary')

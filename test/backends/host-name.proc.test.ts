@@ -7,10 +7,11 @@ import type { TestContext } from 'vitest'
 import { describe, expect, test } from 'vitest'
 import type { Target } from '../../src/index.ts'
 import { connect } from '../harness/connect.ts'
-import { DatabaseServer, MARIADB, POSTGRES, postgresStandby } from '../harness/servers/database.ts'
+import { DatabaseServer, MARIADB, POSTGRES } from '../harness/servers/database.ts'
 import { closeAfterFile } from '../harness/helpers/cleanup.ts'
 import { HAS_LOOPBACK_RANGE, HostName } from '../harness/helpers/host-name.ts'
 import { RedisServer } from '../harness/servers/redis.ts'
+import { startPostgresStandby } from '../harness/servers/replication.ts'
 
 const WAIT = { wait: '25s' } as const
 const redis = closeAfterFile(await RedisServer.start())
@@ -55,7 +56,7 @@ describe.skipIf(!HAS_LOOPBACK_RANGE || !postgres).concurrent('PostgreSQL', () =>
   )
 
   test('the address of a standby is skipped', async ({ onTestFinished }) => {
-    const standby = await DatabaseServer.start(postgresStandby(postgres!.port))
+    const standby = await startPostgresStandby(postgres!.port)
     onTestFinished(() => standby.end())
     const name = await HostName.start([standby.port, postgres!.port])
     onTestFinished(() => name.end())

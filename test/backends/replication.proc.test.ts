@@ -8,24 +8,25 @@ import { setTimeout as sleep } from 'node:timers/promises'
 import { MongoClient } from 'mongodb'
 import type { RowDataPacket } from 'mysql2/promise'
 import { createConnection } from 'mysql2/promise'
-import pg from 'pg'
 import type { TestContext } from 'vitest'
 import { test } from 'vitest'
 import { createBackendForUrl } from '../../src/entries/connect.ts'
 import type { Backend, Command, LockRequest } from '../../src/contract.ts'
 import { TcpProxy } from '../harness/proxies/tcp-proxy.ts'
+import { queryPostgres } from '../harness/servers/admin.ts'
 import {
   DatabaseServer,
   MARIADB,
   MONGODB_MEMBER,
   POSTGRES,
-  postgresStandby,
   initiateReplicaSet,
+  withArgs,
 } from '../harness/servers/database.ts'
 import { waitForLeader } from '../harness/servers/etcd-leader.ts'
 import { Etcd } from '../harness/servers/etcd.ts'
 import { startMariadb } from '../harness/servers/mariadb.ts'
 import { ReplicaGroup } from '../harness/servers/redis-groups.ts'
+import { startMariadbReplication, startPostgresStandby } from '../harness/servers/replication.ts'
 import { createRequest, executeSingle } from '../harness/helpers/commands.ts'
 
 const HOUR_MS = 3_600_000
@@ -73,36 +74,23 @@ async function startEtcd(track: Track): Promise<Topology> {
 
 async function startPostgres(track: Track): Promise<Topology> {
   const toUrl = ({ port }: DatabaseServer): string => `postgres://test@127.0.0.1:${port}/postgres`
-  const query = async (server: DatabaseServer, sql: string): Promise<unknown[]> => {
-    const client = new pg.Client(toUrl(server))
-    await client.connect()
-    const { rows } = await client.query(sql)
-    await client.end()
-    return rows
-  }
   const primary = track(await DatabaseServer.start(POSTGRES))
   // This hides the warning that tells a client that its wait for the standby was cancelled.
-  await query(primary, 'ALTER ROLE test SET client_min_messages = error')
+  await queryPostgres(primary.port, 'ALTER ROLE test SET client_min_messages = error')
   const link = track(await TcpProxy.start(primary.port))
-  const standby = track(await DatabaseServer.start(postgresStandby(link.port)))
-  await query(primary, "ALTER SYSTEM SET synchronous_standby_names = '*'")
-  await query(primary, 'SELECT pg_reload_conf()')
-  while (
-    (await query(primary, "SELECT FROM pg_stat_replication WHERE sync_state = 'sync'")).length === 0
-  )
-    await sleep(50)
+  const standby = track(await startPostgresStandby(link.port, { isSynchronous: true }))
   return {
     url: toUrl(primary),
     cutReplication: () => link.blackhole(),
     cancelWaits: () =>
-      query(
-        primary,
+      queryPostgres(
+        primary.port,
         "SELECT pg_cancel_backend(pid) FROM pg_stat_activity WHERE wait_event = 'SyncRep'",
       ),
     async failOver() {
       await primary.kill()
-      await query(standby, 'SELECT pg_promote()')
-      await query(standby, 'ALTER SYSTEM RESET synchronous_standby_names')
+      await queryPostgres(standby.port, 'SELECT pg_promote()')
+      await queryPostgres(standby.port, 'ALTER SYSTEM RESET synchronous_standby_names')
       return toUrl(standby)
     },
   }
@@ -110,10 +98,7 @@ async function startPostgres(track: Track): Promise<Topology> {
 
 async function startSemiSyncMariadb(track: Track): Promise<Topology> {
   const start = async (...settings: string[]): ReturnType<typeof startMariadb> => {
-    const started = await startMariadb({
-      ...MARIADB,
-      args: (...serverArgs) => [...MARIADB.args(...serverArgs), ...settings],
-    })
+    const started = await startMariadb(withArgs(MARIADB, ...settings))
     track(started.server)
     return started
   }
@@ -129,13 +114,7 @@ async function startSemiSyncMariadb(track: Track): Promise<Topology> {
   ])
   const link = track(await TcpProxy.start(primary.server.port))
   await query(primary.url, 'SET GLOBAL rpl_semi_sync_master_enabled = ON')
-  const [position] = await query(primary.url, 'SHOW MASTER STATUS')
-  await query(
-    replica.url,
-    `CHANGE MASTER TO MASTER_HOST = '127.0.0.1', MASTER_PORT = ${link.port}, MASTER_USER = 'test',
-      MASTER_USE_GTID = no, MASTER_LOG_FILE = '${position!['File']}', MASTER_LOG_POS = ${position!['Position']}`,
-  )
-  await query(replica.url, 'START SLAVE')
+  await startMariadbReplication({ primary: link.port, replica: replica.server.port })
   while (
     (await query(primary.url, "SHOW STATUS LIKE 'Rpl_semi_sync_master_clients'"))[0]!['Value'] !==
     '1'

@@ -27,7 +27,7 @@ export interface MeteredServer {
   /** @param track - Is given the calls that may outlast the backend's commands. */
   createBackend(runtime: Runtime, track: <T>(call: Promise<T>) => Promise<T>): Backend
   /** Stores what released locks leave behind. Only PostgreSQL keeps that for long. */
-  addUnusedNames?(count: number): Promise<void>
+  addUnusedNames?(count: number): Promise<unknown>
   /** Opens a snapshot, which keeps old row versions alive until it ends. Only on PostgreSQL. */
   beginLongTransaction?(): Promise<{ end(): Promise<void> }>
   /** Deletes all locks. */

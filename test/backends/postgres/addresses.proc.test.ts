@@ -19,7 +19,8 @@ import { connect } from '../../../src/index.ts'
 import { findServer } from '../../../tools/servers.mjs'
 import { CliProcess } from '../../harness/helpers/cli.ts'
 import { createCertificates } from '../../harness/servers/certificates.ts'
-import { DatabaseServer, POSTGRES, postgresStandby } from '../../harness/servers/database.ts'
+import { DatabaseServer, POSTGRES } from '../../harness/servers/database.ts'
+import { startPostgresStandby } from '../../harness/servers/replication.ts'
 import { closeAfterTest } from '../../harness/helpers/cleanup.ts'
 import { LookupTracker } from '../../../src/backends/shared/lookup-tracker.ts'
 
@@ -63,7 +64,7 @@ beforeAll(async () => {
   await createCertificates(untrustedCertificates)
   server = await DatabaseServer.start(TLS_POSTGRES)
   unencrypted = await DatabaseServer.start(POSTGRES)
-  standby = await DatabaseServer.start(postgresStandby(unencrypted.port))
+  standby = await startPostgresStandby(unencrypted.port)
   const admin = new pg.Client({
     connectionString: `postgres://test@127.0.0.1:${server.port}/postgres`,
   })

@@ -4,15 +4,17 @@ import type { RowDataPacket } from 'mysql2/promise'
 import { createConnection } from 'mysql2/promise'
 import { Client } from 'pg'
 
+/** Returns the rows of the last statement. */
 export async function queryPostgres(
   port: number,
   sql: string,
   database = 'postgres',
-): Promise<void> {
+): Promise<unknown[]> {
   const client = new Client({ host: '127.0.0.1', port, user: 'test', database })
   await client.connect()
   try {
-    await client.query(sql)
+    // The driver returns an array of results if there are several statements.
+    return [await client.query(sql)].flat().at(-1)!.rows
   } finally {
     await client.end()
   }
