@@ -237,6 +237,11 @@ describe('the documents', () => {
     expect(readProse(page).match(/^\|.*\n\n+\|.*\n(?!\|[-:| ]+\n)/gm) ?? []).toEqual([])
   })
 
+  test('show contributors a test that really runs', () => {
+    const [, excerpt] = /^```ts excerpt\n(.*?)^```$/ms.exec(readPage('CONTRIBUTING.md'))!
+    expect(readPage('test/core/wait/waiting.test.ts')).toContain(excerpt)
+  })
+
   test('say where the code of each promise is', () => {
     const text = readPage('docs/architecture.md')
     // A link to a file, then code that is in it.
