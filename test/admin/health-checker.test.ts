@@ -119,6 +119,13 @@ test('each check of a hanging server ends at its own timeout', async () => {
   expect(long.error).toMatchObject({ message: expect.stringContaining('within 8.0 s') })
 })
 
+test('a reply that arrives after its timeout leads to no further command', async () => {
+  const { time, locks, calls } = createWorld({ plan: () => ({ replyMs: 6000 }) })
+  trackOutcome(locks.ping())
+  await time.advance(20_000)
+  expect(calls).toEqual(['inspect'])
+})
+
 test('checks during an outage share a read, and succeed after it', async () => {
   let isDown = true
   const { time, locks, calls } = createWorld({ plan: () => (isDown ? HANG : undefined) })

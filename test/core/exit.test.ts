@@ -56,6 +56,23 @@ test('the process waits for the cancellation of its waiter', async () => {
   expect(await peer.locks.admin.inspect('a')).toMatchObject({ waiters: [] })
 })
 
+test('the cancellation of a detached waiter delays the exit only until it is confirmed', async () => {
+  const { locks, peer, time, runUntilExit } = setUp()
+  await peer.locks.acquire('a')
+  trackOutcome(locks.acquire('a', { wait: '1s', ttl: '1m', detached: true }))
+  await runUntilExit()
+  expect(time.now).toBeLessThan(2000)
+})
+
+test('the retries of a release that is not detached do not delay the exit', async () => {
+  const { locks, time, runUntilExit } = setUp({
+    plan: (op) => (op === 'release' ? { lose: 'request' } : undefined),
+  })
+  await locks.run('a', { ttl: '1m' }, () => {})
+  await runUntilExit()
+  expect(time.now).toBeLessThan(1000)
+})
+
 test('the process waits for a late grant, and releases it', async () => {
   const { locks, time, isFree, runtime, runUntilExit } = setUp({
     plan: (op) => (op === 'acquire' ? { requestMs: 1000 } : undefined),

@@ -180,6 +180,10 @@ test.each([
   ).toThrow('query must return the rows of its statement')
 })
 
+test("MySQL's table has row locks and long keys, whatever the defaults of the server", () => {
+  expect(sqlGuard('mysql').schema).toMatch(/^CREATE TABLE .* InnoDB ROW_FORMAT = DYNAMIC$/s)
+})
+
 test('invalid arguments are rejected with advice', () => {
   expect(() => sqlGuard('oracle' as never)).toThrow(
     "unknown dialect 'oracle'; expected one of: postgres, sqlite, mysql",

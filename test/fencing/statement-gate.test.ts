@@ -1,7 +1,7 @@
 import { setImmediate as nextTurn } from 'node:timers/promises'
 import { describe, expect, onTestFinished, test, vi } from 'vitest'
 import { TRANSACTION_DIALECTS } from '../../src/fencing/transaction/dialects.ts'
-import { StatementGate } from '../../src/fencing/transaction/statement-gate.ts'
+import { getStatementText, StatementGate } from '../../src/fencing/transaction/statement-gate.ts'
 
 const LATE = 'of "seat" was used after its function had ended'
 const ignore = (): void => {}
@@ -54,6 +54,18 @@ describe.each(['postgres', 'mysql'] as const)('on %s', (dialect) => {
       }
     },
   )
+})
+
+test("the arguments of an ORM's model call have no SQL text", () => {
+  for (const args of [undefined, { where: { id: 1 } }, { text: 7 }])
+    expect(getStatementText(args)).toBe('')
+})
+
+test('on MySQL, the late statements of a client that bypasses the gate are read-only', async () => {
+  const execute = async () => [{ autocommit: '1', timeout: '60', readonly: '0' }]
+  const plan = { idleTimeoutMs: 1000, expectsLateStatements: true }
+  const restoreSqls = await TRANSACTION_DIALECTS.mysql.configureSession?.(execute, plan)
+  expect(restoreSqls).toContain('START TRANSACTION READ ONLY')
 })
 
 test('is open only while the function runs, and remembers its first refusal', async () => {

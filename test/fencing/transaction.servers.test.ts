@@ -61,6 +61,15 @@ describe.runIf(server)('on PostgreSQL', () => {
     expect(error).toMatchObject({ message: expect.stringContaining('after its function') })
   })
 
+  test('a function that fails on a closed connection is reported as UNAVAILABLE', async () => {
+    const cause = new Error('not found')
+    const failing = postgresGuard(openPool()).transaction(holder(1n), async (tx) => {
+      await tx.query('SELECT pg_terminate_backend(pg_backend_pid())').catch(ignore)
+      throw cause
+    })
+    await expect(failing).rejects.toMatchObject({ code: 'UNAVAILABLE', cause })
+  })
+
   test('all guards share one AsyncLocalStorage', async () => {
     const pool = openPool()
     const run = vi.spyOn(AsyncLocalStorage.prototype, 'run')

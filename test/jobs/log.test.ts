@@ -91,3 +91,14 @@ test('lost cleanups change neither the runs nor the status, and later ones short
     ],
   })
 })
+
+test('a trigger fails if the server rejects its record', async () => {
+  const { locks, peer } = createWorld({
+    wrap: (backend) =>
+      interceptCommands(backend, {
+        acquire: async () => ({ status: 'rejected', reason: 'busy', retryAfterMs: 1 }),
+      }),
+  })
+  await peer.locks.job('report', { cron: '@hourly' }, () => {}).run()
+  await expect(locks.admin.triggerJob('report')).rejects.toThrow('the record was rejected')
+})

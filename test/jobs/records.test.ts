@@ -2,7 +2,7 @@
 import fc from 'fast-check'
 import { expect, test } from 'vitest'
 import type { AttemptRecord, JobRecord } from '../../src/jobs/records.ts'
-import { selectObsolete, summarize } from '../../src/jobs/records.ts'
+import { parseRecords, selectObsolete, summarize } from '../../src/jobs/records.ts'
 import { createCachedCalendar } from '../../src/jobs/cron.ts'
 
 const SCHEDULE = { cron: '@hourly', timeZone: 'UTC' }
@@ -57,4 +57,12 @@ test("a pause ends when the server has counted down the record, if the operator'
   const times = { at: NEXT_SCHEDULED_AT, writtenAt: NEXT_SCHEDULED_AT, elapsedTtlMs: 400 }
   const resumed = { ...SCHEDULE, ...times, type: 'resumed', id: 'r', owner: {} } as const
   expect(readLog([resumed]).skipsUntil).toBe(SCHEDULED_AT + 600)
+})
+
+test('a record that is removed during the read does not count as having lasted its whole TTL', () => {
+  const metadata = JSON.stringify({ jobRecord: createRecord(1, 'started'), ttlMs: 1000 })
+  const holder = { fencingToken: 1, weight: 1, ageMs: 0, retained: false, metadata }
+  const holders = [600, 0].map((remainingMs) => ({ ...holder, remainingMs }))
+  const records = parseRecords({ name: 'job:a', capacity: 2, holders, waiters: [] }, SCHEDULED_AT)
+  expect(records.map(({ elapsedTtlMs }) => elapsedTtlMs)).toEqual([400, 0])
 })

@@ -5,9 +5,13 @@ import { memoryBackend } from '../../src/backends/memory/index.ts'
 import type { LeaseHandle } from '../../src/core/lease/lease.ts'
 import type { JobContext, JobOptions, JobResult, JobRunOptions, Locks } from '../../src/index.ts'
 import { BackendError } from '../../src/errors.ts'
+import { JobCoordinator } from '../../src/jobs/coordinator.ts'
+import { getDependencies } from '../../src/locks.ts'
 import { simulatedTime } from '../../src/testing/simulated.ts'
 import { trackOutcome, collectWarnings, createWorld } from '../harness/helpers/world.ts'
 import { executeSingle } from '../harness/helpers/commands.ts'
+import type { FaultPlan } from '../harness/proxies/faulty-backend.ts'
+import { createFaultyBackend } from '../harness/proxies/faulty-backend.ts'
 import { connect } from '../harness/connect.ts'
 import {
   collectJobEvents,
@@ -86,6 +90,19 @@ test('close() ends the wait of an early trigger', async () => {
   await locks.close()
   await time.flush()
   expect(run.error).toMatchObject({ code: 'CLOSED' })
+})
+
+test('the signal of the CLI ends the wait of an early trigger', async () => {
+  const { time, locks } = createWorld()
+  await time.advance(HOUR - 4000)
+  const schedule = { cron: '@hourly', timeZone: 'UTC' }
+  const job = new JobCoordinator(getDependencies(locks), 'report', schedule, () => {})
+  const controller = new AbortController()
+  const claim = trackOutcome(job.claim(undefined, controller.signal))
+  await time.flush()
+  controller.abort('SIGTERM')
+  await time.flush()
+  expect(claim.error).toBe('SIGTERM')
 })
 
 test('a skip says whether the job is running or done, by whom and since when', async () => {
@@ -341,6 +358,21 @@ test('close() waits beyond its grace period until a success is recorded', async 
   expect(run.value).toMatchObject({ status: 'ran' })
   expect(await getStatus(peer.locks)).toBe('done')
   expect(warnings).toEqual([])
+})
+
+test('close() waits for a record only during its grace period if outages are not transient', async () => {
+  collectWarnings()
+  const time = simulatedTime()
+  const runtime = time.runtime()
+  let isDown = false
+  const plan: FaultPlan = () => (isDown ? { lose: 'request' } : undefined)
+  const backend = createFaultyBackend(memoryBackend({ clocks: runtime }), plan, runtime)
+  const policy = { hasTransientOutages: false }
+  const locks = connect(Object.assign(backend, { policy }), { runtime, ttl: '10m' })
+  trackOutcome(runJob(locks, () => (isDown = true)))
+  await time.advance(100)
+  await time.runUntilSettled(locks.close())
+  expect(time.now).toBeLessThan(MINUTE)
 })
 
 test('a server that renews the lease but refuses the record does not block a shutdown', async () => {

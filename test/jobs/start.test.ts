@@ -758,3 +758,29 @@ test('without a server clock, a trigger adds one run although a replica is far a
   await until(1, '15:13:40')
   expect(starts).toHaveLength(11)
 })
+
+test('a run that rejects without an error after its lease was lost is reported with that loss', async () => {
+  const { deploy, until, locks, warnings } = await createCluster()
+  deploy({
+    async work(context) {
+      void locks.admin.forceRelease('report', context.lease.fencingToken)
+      await untilAborted(context).catch(() => Promise.reject(undefined))
+    },
+  })
+  await until(2, '02:31')
+  expect(warnings).toContainEqual(expect.stringContaining('because an operator forced its release'))
+})
+
+test('a stopped job leaves no listener on the backend', async () => {
+  const { deploy, time } = await createCluster()
+  const listeners = new Set<unknown>()
+  const subscribe = (listener: unknown) => (
+    listeners.add(listener),
+    () => listeners.delete(listener)
+  )
+  const { job } = deploy({ process: { wrap: (backend) => ({ ...backend, subscribe }) } })
+  await time.advance(MINUTE)
+  await time.runUntilSettled(job.stop())
+  // The client has one of its own.
+  expect(listeners.size).toBe(1)
+})

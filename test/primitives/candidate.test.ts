@@ -193,6 +193,14 @@ test('a leader that throws hands over after onStoppedLeading, and campaigns agai
   ])
 })
 
+test('the warning about a failed term has the stack of the error', async () => {
+  const warn = vi.fn<(...args: unknown[]) => void>()
+  const world = createWorld({ logger: { warn, debug() {} } })
+  campaign(world, 'one', [], { onStartedLeading: throwBroken })
+  await world.time.advance(1)
+  expect(JSON.stringify(warn.mock.calls)).toContain('candidate.test.ts')
+})
+
 test('the backoff after a failed term doubles up to 10 s, and a long term resets it', async () => {
   collectWarnings()
   const world = createWorld()

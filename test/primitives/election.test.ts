@@ -133,6 +133,19 @@ test('an idle election of three candidates sends fewer than three commands a sec
   expect((countCommands() - countBefore) / 60).toBeLessThan(3)
 })
 
+test('a standby polls only twice a second, even if a backend without events asks for more', async () => {
+  const { time, locks, peer, calls } = createWorld({
+    wrap: (backend) =>
+      interceptCommands(backend, {
+        renew: async (_, next) => ({ ...(await next()), retryAfterMs: 50 }),
+      }),
+  })
+  await peer.locks.election('a').acquire()
+  trackOutcome(locks.election('a').acquire())
+  await time.advance(60_000)
+  expect(calls.filter((op) => op === 'renew').length).toBeLessThanOrEqual(2 * 60)
+})
+
 test('wait limits the wait for a single term', async () => {
   const { time, locks, peer } = createWorld()
   await peer.locks.election('a').acquire()

@@ -59,6 +59,7 @@ test('a waiter holds only the names before the busy one, keeps its place, and re
   const waiting = locks.acquire(names)
   await time.advance(500)
   expect(await getHeldNames(world, names)).toEqual(names.slice(0, 21))
+  expect(world.calls).not.toContain('release')
   const later = trackOutcome(createProcess().locks.acquire(names[20]!))
   await time.flush()
   await busy.release()
@@ -111,6 +112,15 @@ test('a name whose acquire hangs does not keep the free names behind it locked',
   await world.time.advance(500)
   expect(await getHeldNames(world, ['a', 'b', 'c', 'd'])).toEqual(['a'])
   expect((await world.time.runUntilSettled(acquired)).names).toEqual(['a', 'b', 'c', 'd'])
+})
+
+test('a batch is not rolled back while its grants keep arriving', async () => {
+  const delaysMs: Record<string, number> = { 'lock:b': 10, 'lock:c': 200, 'lock:d': 400 }
+  const { time, locks, calls } = createWorld({
+    plan: (op, { name }) => (op === 'acquire' ? { replyMs: delaysMs[name] ?? 0 } : undefined),
+  })
+  await time.runUntilSettled(locks.acquire(['a', 'b', 'c', 'd']))
+  expect(calls).not.toContain('release')
 })
 
 test('the number of inspections is linear if every name is busy', async () => {
@@ -231,6 +241,13 @@ test.each([
     await world.time.advance(10 * ROUND_TRIP_MS)
     expect(await getHeldNames(world, names)).toEqual([])
   }
+})
+
+test('no further name is requested after the wait has ended', async () => {
+  const { time, locks, calls } = createWorld({ plan: withLatency })
+  trackOutcome(locks.acquire(createNames(5), { wait: 1.5 * ROUND_TRIP_MS }))
+  await time.advance(10 * ROUND_TRIP_MS)
+  expect(calls.filter((op) => op === 'acquire')).toHaveLength(1)
 })
 
 test('a wait that ends while a later name is in flight is LOCK_BUSY if an earlier one was held', async () => {

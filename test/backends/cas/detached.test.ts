@@ -88,13 +88,14 @@ test('a renewal by another client extends the TTL of the document', async () => 
   expect(writes).toMatchObject([{ ttlMs: 366 * DAY_MS }])
 })
 
-test('the first waiter is woken when the request ahead of it becomes a detached lease', async () => {
+test('only the first waiter is woken when the request ahead of it becomes a detached lease', async () => {
   const { scene: fixture, first, second, lease } = await setUp()
   await fixture.acquire(first, fixture.createRequest({ detached: true, blocking: true }))
-  const last = await fixture.acquire(second, fixture.createRequest({ blocking: true }))
+  const next = await fixture.acquire(second, fixture.createRequest({ blocking: true }))
+  await fixture.acquire(second, fixture.createRequest({ blocking: true }))
   const events = recordBackendEvents(second)
   await fixture.release(first, lease)
   await fixture.time.advance(200)
-  const { fencingToken } = last as { fencingToken: number }
+  const { fencingToken } = next as { fencingToken: number }
   expect(events).toEqual([{ type: 'request-changed', name: 'a', fencingToken }])
 })

@@ -92,22 +92,52 @@ test('a store that can read many summaries at once is polled in batches', async 
   expect(pollCount).toBeLessThan(30)
 })
 
-test('held locks are renewed without a read, however many other names were used', async () => {
+function recordReads() {
   const fixture = new StoreFixture()
-  let readCount = 0
+  const reads: string[] = []
   const backend = fixture.createBackend({}, (store) => ({
-    read: (name) => {
-      readCount += 1
-      return store.read(name)
-    },
+    read: (name) => (reads.push(name), store.read(name)),
   }))
+  const useOtherNames = async (): Promise<void> => {
+    for (let index = 0; index < 1200; index += 1)
+      await backend.execute([{ op: 'inspect', name: `other-${index}` } as const])[0]
+  }
+  return { fixture, backend, reads, useOtherNames }
+}
+
+test('held locks are renewed without a read, however many other names were used', async () => {
+  const { fixture, backend, reads, useOtherNames } = recordReads()
   const heldRequests = await acquireMany(fixture, backend, 1200)
-  const inspect = (name: string): Promise<unknown> =>
-    backend.execute([{ op: 'inspect', name } as const])[0]!
-  for (let index = 0; index < 1200; index += 1) await inspect(`other-${index}`)
-  readCount = 0
+  await useOtherNames()
+  reads.length = 0
   await fixture.runUntilSettled(renewAll(backend, heldRequests))
-  expect(readCount).toBe(0)
+  expect(reads).toEqual([])
+})
+
+test('a holder is renewed without a read, although it has a waiter', async () => {
+  const { fixture, backend, reads } = recordReads()
+  const heldRequests = await acquireMany(fixture, backend, 1)
+  await acquireMany(fixture, backend, 1)
+  reads.length = 0
+  await fixture.runUntilSettled(renewAll(backend, heldRequests))
+  expect(reads).toEqual([])
+})
+
+test('a free lock leaves the cache once many other names were used', async () => {
+  const { fixture, backend, reads, useOtherNames } = recordReads()
+  const countReadsOfLock = async (): Promise<number> => {
+    const request = fixture.createRequest()
+    reads.length = 0
+    await fixture.acquire(backend, request)
+    await fixture.release(backend, request)
+    return reads.length
+  }
+  // The cache serves an acquire once the client knows that it is the only writer.
+  await countReadsOfLock()
+  await countReadsOfLock()
+  expect(await countReadsOfLock()).toBe(0)
+  await useOtherNames()
+  expect(await countReadsOfLock()).toBe(1)
 })
 
 test('a renewal that queues for a pooled connection takes one request, and reports a safe TTL', async () => {

@@ -1,4 +1,5 @@
 import { expect, test } from 'vitest'
+import { BackendError } from '../../../src/errors.ts'
 import type { FaultPlan } from '../../harness/proxies/faulty-backend.ts'
 import { trackOutcome, createWorld } from '../../harness/helpers/world.ts'
 
@@ -46,6 +47,16 @@ test('on an unresponsive server, release times out as unconfirmed, and is retrie
   expect(await isFree('a')).toBe(false)
   await time.advance(15_000)
   expect(await isFree('a')).toBe(true)
+})
+
+test('the retries of a release end at a permanent error', async () => {
+  const fail = new BackendError('PERMISSION_DENIED', 'wrong password')
+  const { time, locks, calls } = createWorld({
+    plan: (op, _, n) => (op !== 'release' ? undefined : n === 1 ? { lose: 'request' } : { fail }),
+  })
+  await (await locks.acquire('a', { ttl: '1m' })).release()
+  await time.advance(60_000)
+  expect(calls.filter((op) => op === 'release')).toHaveLength(2)
 })
 
 test('close releases held locks, even if the server restarts meanwhile', async () => {

@@ -57,6 +57,20 @@ test.for(CASES)('%s resumes within 300 ms of the end of an outage', async ([, st
   }
 })
 
+test('the end of each later outage is noticed as quickly as that of the first', async () => {
+  collectWarnings()
+  let isDown = false
+  const { time, locks } = createWorld({ plan: () => (isDown ? REFUSED : undefined) })
+  for (const name of ['a', 'b', 'c', 'd']) {
+    isDown = true
+    const outcome = trackOutcome(locks.acquire(name, { wait: '1h', ttl: '10m' }))
+    await time.advance(10_000)
+    isDown = false
+    await time.advance(300)
+    expect(outcome.value).toBeDefined()
+  }
+})
+
 test('after a timeout, a retry is sent within 300 ms', async () => {
   const sentAt: number[] = []
   const { time, locks } = createWorld({

@@ -66,6 +66,18 @@ test('inspect counts its own local waiters, and flags those of other clients', a
   })
 })
 
+test('the end of a run makes no waiter poll that is not next in the queue', async () => {
+  const { time, locks, peer, calls } = createWorld()
+  await locks.run('a', async () => {
+    for (const client of [peer.locks, locks]) {
+      trackOutcome(client.acquire('a'))
+      await time.flush()
+    }
+  })
+  await time.flush()
+  expect(calls).not.toContain('renew')
+})
+
 test('semaphores and readers fill their capacity', async () => {
   const { time, locks, peer } = createWorld()
   const writer = await peer.locks.acquire('file')
@@ -125,6 +137,15 @@ test('local waiters share an outage, instead of each group needing its own timeo
   const shortWait = countOutcomes(10, () => server.locks.acquire('a', { wait: '1s' }))
   await server.time.advance(5001)
   expect([longWait, shortWait]).toEqual([{ UNAVAILABLE: 500 }, { UNAVAILABLE: 10 }])
+})
+
+test('a local waiter does not take the time between two polls for an outage', async () => {
+  const { time, locks, peer } = createWorld({ waiterSlotsPerName: 1, requestTimeoutMs: 100 })
+  await peer.locks.acquire('a')
+  countOutcomes(1, () => locks.acquire('a'))
+  const counts = countOutcomes(1, () => locks.acquire('a', { wait: 700 }))
+  await time.advance(1000)
+  expect(counts).toEqual({ LOCK_BUSY: 1 })
 })
 
 test('a local waiter without a wait reports an outage, even behind callers that wait forever', async () => {

@@ -1,5 +1,6 @@
 import { expect, test } from 'vitest'
-import { interceptCommands } from '../../harness/helpers/commands.ts'
+import type { LockRequest } from '../../../src/contract.ts'
+import { bindCommands, interceptCommands } from '../../harness/helpers/commands.ts'
 import { BackendError } from '../../../src/errors.ts'
 import { trackOutcome, collectWarnings, createWorld } from '../../harness/helpers/world.ts'
 
@@ -167,4 +168,22 @@ test('waiters that have queued for minutes keep their order through a pause long
   await lease.release()
   await time.advance(10_000)
   expect(served).toEqual(['first', 'second', 'third', 'newcomer'])
+})
+
+test('a waiter that a duplicate acquire has queued again is notified under its new token', async () => {
+  let request!: LockRequest
+  const { time, locks, peer, sharedBackend } = createWorld({
+    wrap: (backend) =>
+      interceptCommands(backend, { acquire: (command, next) => (({ request } = command), next()) }),
+  })
+  const holder = await peer.locks.acquire('a')
+  const waiting = trackOutcome(locks.acquire('a'))
+  await time.flush()
+  const server = bindCommands(sharedBackend)
+  await server.release(request)
+  await server.acquire(request)
+  await time.advance(10_100)
+  await holder.release()
+  await time.flush()
+  expect(waiting.value).toBeDefined()
 })
