@@ -56,8 +56,9 @@ function acquireAsCaller(
   const ownerMetadata = createOwnerMetadata(request, innermost)
   const metadata = extras ? { ...ownerMetadata, ...extras.metadata } : ownerMetadata
   const { name, kind } = request
+  // The later names of a multi-lock always have metadata, which names their parent.
   const caller =
-    acquired.length === 0 && frames.length === 0 && !metadata
+    frames.length === 0 && !metadata
       ? CALLER_WITHOUT_LOCKS
       : {
           ...captureHeldLocks(request, acquired, frames),
