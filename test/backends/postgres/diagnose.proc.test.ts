@@ -4,21 +4,15 @@ import { countMissingStandbys } from '../../../src/backends/postgres/diagnose.ts
 import { expectFixed, readFindings } from '../../advice/helpers.ts'
 import { closeAfterTest } from '../../harness/helpers/cleanup.ts'
 import { queryPostgres } from '../../harness/servers/admin.ts'
-import {
-  DatabaseServer,
-  SYNCED_POSTGRES,
-  postgresStandby,
-  withArgs,
-} from '../../harness/servers/database.ts'
+import { DatabaseServer, SYNCED_POSTGRES } from '../../harness/servers/database.ts'
+import { startPostgresStandby } from '../../harness/servers/replication.ts'
 
 test.skipIf(DatabaseServer.isMissing(SYNCED_POSTGRES))(
   'too few synchronous standbys are an error, also for a role without pg_monitor',
   async () => {
     const { port } = closeAfterTest(await DatabaseServer.start(SYNCED_POSTGRES))
     const startStandby = async (name: string): Promise<DatabaseServer> =>
-      closeAfterTest(
-        await DatabaseServer.start(withArgs(postgresStandby(port), '-c', `cluster_name=${name}`)),
-      )
+      closeAfterTest(await startPostgresStandby(port, { name }))
     await queryPostgres(port, 'CREATE ROLE app LOGIN; GRANT CREATE ON DATABASE postgres TO app')
     const url = `postgres://app@127.0.0.1:${port}/postgres`
     const setStandbyNames = async (names: string): Promise<void> => {

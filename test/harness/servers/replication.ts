@@ -1,14 +1,18 @@
 /** Replication of PostgreSQL and MariaDB. A primary's port may be that of a proxy in front of it. */
 import { eventually } from '../clocks/host-clock.ts'
 import { queryMysql, queryPostgres } from './admin.ts'
-import { DatabaseServer, postgresStandby } from './database.ts'
+import { DatabaseServer, postgresStandby, withArgs } from './database.ts'
 
-/** Starts a standby. With `isSynchronous`, resolves once the primary's commits wait for it. */
+/**
+ * Starts a standby. With `isSynchronous`, resolves once the primary's commits wait for it. `name`
+ * is its name in `synchronous_standby_names`.
+ */
 export async function startPostgresStandby(
   primaryPort: number,
-  { isSynchronous = false } = {},
+  { isSynchronous = false, name = 'walreceiver' } = {},
 ): Promise<DatabaseServer> {
-  const standby = await DatabaseServer.start(postgresStandby(primaryPort))
+  const spec = withArgs(postgresStandby(primaryPort), '-c', `cluster_name=${name}`)
+  const standby = await DatabaseServer.start(spec)
   if (!isSynchronous) return standby
   const query = (sql: string): Promise<unknown[]> => queryPostgres(primaryPort, sql)
   await query("ALTER SYSTEM SET synchronous_standby_names = '*'")
