@@ -223,9 +223,9 @@ export interface Store {
   list?(prefix: string): AsyncIterable<readonly string[]>
 
   /**
-   * Subscribes to changes of a document. Until the first call of `onChange`, a waiting client polls
-   * up to 50 times per second, as it does without this method. So a store that cannot watch, as
-   * without a permission, never calls `onChange`.
+   * Subscribes to changes of a document. A watch counts as active from its first call of
+   * `onChange`, and a waiting client then polls only every 3 s. Until then it polls up to 50 times
+   * per second, as it does without this method. So a store that cannot watch never calls `onChange`.
    * `createWatch` implements it for a server that streams the changes of a document.
    *
    * @param name - The document's key.

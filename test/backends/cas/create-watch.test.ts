@@ -2,14 +2,18 @@ import { setImmediate } from 'node:timers/promises'
 import { expect, onTestFinished, test, vi } from 'vitest'
 import { createWatch } from '../../../src/backends/cas/create-watch.ts'
 
-test.for([
-  ['ends is opened again', async (): Promise<boolean> => true, [2, 2]],
-  ['fails is opened again', () => Promise.reject(new Error('reset')), [2, 2]],
-  ['is refused leaves the store to polls', async (): Promise<boolean> => false, [1, 0]],
-] as const)('a stream that %s, and the waiter polls', async ([, follow, counts]) => {
+type Follow = Parameters<typeof createWatch>[0]
+const fail = (): Promise<never> => Promise.reject(new Error('reset'))
+
+test.for<[string, Follow, number[]]>([
+  ['ends is opened again', async (_, report) => (report(), true), [2, 4]],
+  ['fails is opened again', (_, report) => (report(), fail()), [2, 4]],
+  ['cannot be opened is tried again, but is not active', fail, [2, 0]],
+  ['is refused leaves the store to polls', async () => false, [1, 0]],
+])('a stream that %s', async ([, follow, counts]) => {
   vi.useFakeTimers()
   onTestFinished(() => void vi.useRealTimers())
-  const [open, onChange] = [vi.fn<() => Promise<boolean>>(follow), vi.fn<() => void>()]
+  const [open, onChange] = [vi.fn<Follow>(follow), vi.fn<() => void>()]
   const store = { watch: createWatch(open) }
   const stop = store.watch('a', onChange)
   await vi.advanceTimersByTimeAsync(1500)
