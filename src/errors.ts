@@ -440,9 +440,9 @@ export type AnyHoldfastError =
  * - `INCOMPATIBLE_VERSION`: another client runs a version of holdfast that is too old or too new.
  *   Upgrade in steps.
  * - `JOB_NOT_FOUND`: the server knows no job of that name. Check the name, the `prefix` and the URL.
- * - `STORE_CORRUPT`: other software has overwritten lock data. When the lock has no holder, remove
- *   the document or directory that the message names, or on Redis the keys `holdfast:*NAME}*`
- *   (after any `lockKeyPrefix`).
+ * - `STORE_CORRUPT`: lock data is damaged, or other software has overwritten it. When the lock has
+ *   no holder, remove the document or directory that the message names, or on Redis the keys
+ *   `holdfast:*NAME}*` (after any `lockKeyPrefix`).
  * - `UNKNOWN`: the server returned an error that the backend does not recognize, a backend or
  *   its driver has a bug, or the outcome of a guarded transaction is unknown. Check `cause`.
  * - `INVALID_ARGUMENT`: correct the call. The error is a `TypeError` or a `RangeError`, and not a
