@@ -3,6 +3,7 @@
  * export through their libraries.
  */
 import { subscribe, unsubscribe } from 'node:diagnostics_channel'
+import type { LossReason } from '../errors.ts'
 import type { Locks } from '../locks.ts'
 import { checkFunction, checkOptionNames } from '../util/validate.ts'
 import type {
@@ -81,12 +82,6 @@ const METRICS = {
     's',
     'The Unix time of the latest success of a job that this process knows of, or 0',
   ],
-  jobDue: [
-    'job.due.timestamp',
-    'observable',
-    's',
-    'The Unix time of the first occurrence of a job since its latest success',
-  ],
   jobPaused: [
     'job.paused.timestamp',
     'observable',
@@ -96,18 +91,6 @@ const METRICS = {
   jobStatus: ['job.status', 'observable', '{job}', '1 for the status that a job has on the server'],
   jobRunning: ['job.running', 'gauge', '{run}', 'Whether this process is running a job'],
   jobFailures: ['job.failures', 'counter', '{attempt}', 'Attempts of a job that threw or crashed'],
-  jobMisses: [
-    'job.miss_reports',
-    'counter',
-    '{report}',
-    'How often this process found that a job had missed an occurrence',
-  ],
-  jobOverdue: [
-    'job.overdue_reports',
-    'counter',
-    '{report}',
-    'How often this process found a run of a job overdue',
-  ],
 } as const
 
 type MetricRecorder = (value: number, labels: Labels) => void
@@ -173,8 +156,8 @@ export interface MeasureOptions {
   readonly group?: ((name: string) => string) | undefined
   /**
    * A client through which the status of all jobs with its prefix is read from the server, and
-   * exported as `holdfast.job.status`. That includes jobs that no instrumented process runs, such
-   * as those of `holdfast run --cron`.
+   * exported as `holdfast.job.status`. The alerts for jobs need it, in one service for each prefix.
+   * It includes jobs that no instrumented process runs, such as those of `holdfast run --cron`.
    *
    * A collection starts a reading about once a minute, and reports the previous one. It never waits
    * for the server. A reading that fails counts in `holdfast.server.failures`.
@@ -188,6 +171,9 @@ export interface MeasureOptions {
 const MAX_GROUPS = 100
 /** Bounds label cardinality if the names of jobs or elections are generated, as one per tenant. */
 const MAX_NAMES = 1000
+
+/** The reasons of `holdfast:lost`. A lease that was released is not lost. */
+const LOSS_REASONS: LossReason[] = ['expired', 'not-found', 'force-released', 'max-hold', 'closed']
 
 /**
  * Records every lock and job event of this process in `meters`.
@@ -215,6 +201,7 @@ export function startRecordingMetrics(
   // Adding 0 creates the series, so that the first failure is an increase.
   meters.serverFailures(0, {})
 
+  const createCounters = createCounterInitializer(meters)
   const jobs = new JobMetrics(meters)
   const campaigns = new CampaignMetrics(meters.leaderStatus)
   const oldestHolds = new OldestHolds(meters.oldestHold)
@@ -237,10 +224,7 @@ export function startRecordingMetrics(
       if (event.detached) return
       held.add(event.leaseId)
       meters.held(1, labels)
-      if (event.kind !== 'election') return
-      meters.leaders(1, labels)
-      // Adding 0 creates the series, so that the first failure is an increase.
-      meters.leaderFailures(0, labels)
+      if (event.kind === 'election') meters.leaders(1, labels)
     },
     'holdfast:acquire-failed': (event) => {
       const { outcome } = event
@@ -266,7 +250,9 @@ export function startRecordingMetrics(
   const acquisitionTracer = {
     start(call: LockEventFields) {
       waiting.add(call)
-      meters.waiting(1, getLabels(call))
+      const labels = getLabels(call)
+      meters.waiting(1, labels)
+      createCounters(labels)
     },
     asyncEnd(call: LockEventFields) {
       if (waiting.delete(call)) meters.waiting(-1, getLabels(call))
@@ -287,8 +273,28 @@ export function startRecordingMetrics(
   }
 }
 
+/**
+ * Returns a function that creates the counters of a group at 0, once. Prometheus finds no increase
+ * in a series whose first sample is 1, so the counters begin with the first call, before its grant.
+ */
+function createCounterInitializer(meters: MetricRecorders): (labels: Labels) => void {
+  const knownKeys = new Set<string>()
+  return (labels) => {
+    const key = `${labels.kind}:${labels.group}`
+    if (knownKeys.has(key)) return
+    knownKeys.add(key)
+    meters.renewals(0, labels)
+    for (const reason of LOSS_REASONS) meters.losses(0, { ...labels, reason })
+    if (labels.kind !== 'election') return
+    meters.leaders(0, labels)
+    meters.leaderFailures(0, labels)
+  }
+}
+
 /** Reports what the server knows of jobs. A pause shares its metric with this process's own jobs. */
 function observeJobs(meters: MetricRecorders, jobs: ServerJobs): void {
+  // A series without labels tells a server that has no jobs from a service that lacks `locks`.
+  meters.jobStatus.observe(() => 0, {})
   meters.jobStatus.observeAll(() =>
     jobs.collect().map(({ name, status }) => [1, { job_name: name, status }]),
   )
@@ -378,20 +384,15 @@ class JobMetrics {
     const knownAt = this.#lastSuccessAtByName.get(name)
     const isTracked = knownAt !== undefined || this.#lastSuccessAtByName.size < MAX_NAMES
     const labels = { job_name: isTracked ? name : 'other' }
-    // Adding 0 creates the series, so that the first report is an increase.
+    // Adding 0 creates the series, so that the first failure is an increase.
     meters.jobFailures(Number(type === 'failed'), labels)
-    meters.jobMisses(Number(type === 'missed'), labels)
-    meters.jobOverdue(Number(type === 'overdue'), labels)
     if (!isTracked) return
     // An event may know less than an earlier one: after a removal, or from another client.
     const latestAt = Math.max(knownAt ?? 0, lastSuccessAt?.getTime() ?? 0)
     this.#lastSuccessAtByName.set(name, latestAt)
     meters.jobLastSuccess.observe(() => latestAt / 1000, labels)
-    // The due time may decrease, as after a change of the schedule.
-    if (dueAt) {
-      meters.jobDue.observe(() => dueAt.getTime() / 1000, labels)
-      meters.jobPaused.observe(() => toUnixSeconds(pausedAt), labels)
-    }
+    // Without a due time, this process has not reached the server, and knows of no pause.
+    if (dueAt) meters.jobPaused.observe(() => toUnixSeconds(pausedAt), labels)
     const isNewRun = type === 'started' && !this.#runningNames.has(name)
     if (isNewRun) this.#runningNames.add(name)
     meters.jobRunning(Number(isNewRun), labels)

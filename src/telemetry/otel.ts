@@ -47,7 +47,7 @@ export interface InstrumentOptions extends MeasureOptions {
 /**
  * Records OpenTelemetry metrics for every lock in this process: wait time, hold time, held locks,
  * waiters, renewals, losses, and the status, transitions and failures of leaders. For each job,
- * records its last success, its due time, and its running, failed, missed and overdue runs.
+ * records its last success, its pause, and its running and failed attempts.
  *
  * Also creates the spans `holdfast.wait` and `holdfast.hold` for each acquisition. A wait span
  * links to the traces of the holders that blocked it, in any process.

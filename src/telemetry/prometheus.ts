@@ -38,8 +38,7 @@ const LABELS = [
 /**
  * Records Prometheus metrics for every lock in this process: wait time, hold time, held locks,
  * the oldest hold, waiters, renewals, losses, and the status, transitions and failures of leaders.
- * For each job, records its last success, its due time, and its running, failed, missed and overdue
- * runs.
+ * For each job, records its last success, its pause, and its running and failed attempts.
  *
  * A second call with the same registry replaces the first.
  *

@@ -14,6 +14,8 @@ import { memoryBackend } from '../../src/backends/memory/index.ts'
 import { connect } from '../../src/index.ts'
 import { simulatedTime } from '../../src/testing/simulated.ts'
 import { TIMED_OUT } from '../harness/helpers/busy-errors.ts'
+import { createWorld } from '../harness/helpers/world.ts'
+import { EXPORTERS } from './exporters.ts'
 
 /**
  * Ten locks that are held for a second each, one refusal, one timeout, one loss, two terms, a
@@ -82,6 +84,33 @@ test('the numbers of a known run are exact in Prometheus, and a loss is counted 
   expect(text).not.toContain('order:')
 })
 
+test.each(EXPORTERS)('%s has the counters of a standby at 0', async (_, createExporter) => {
+  const { locks, peer, time } = createWorld()
+  await peer.locks.election('outbox').acquire()
+  const { instrument, read } = createExporter()
+  instrument()
+  const candidate = locks.election('outbox').campaign({ onStartedLeading: () => {} })
+  await time.advance(1000)
+  for (const name of ['lock.renewals', 'leader.transitions', 'leader.failures'])
+    expect(await read(name)).toEqual({ 'outbox election': 0 })
+  await time.runUntilSettled(candidate.stop())
+})
+
+test.each(EXPORTERS)('%s has one series of losses at 0 for each reason', async (_, create) => {
+  const { locks } = createWorld()
+  const { instrument, read } = create()
+  instrument()
+  for (const name of ['order:1', 'order:2']) await locks.run(name, () => {})
+  expect(await read('lock.losses')).toEqual({
+    'order lock expired': 0,
+    'order lock not-found': 0,
+    'order lock force-released': 0,
+    'order lock max-hold': 0,
+    'order lock closed': 0,
+  })
+  expect(await read('leader.transitions')).toEqual({})
+})
+
 test('a module that is loaded again replaces the measurement, and counts nothing twice', async () => {
   const register = new Registry()
   prometheus({ register })
@@ -116,9 +145,10 @@ test('OpenTelemetry has the same numbers, in seconds', async () => {
     .flatMap(({ scopeMetrics }) => scopeMetrics.flatMap((scope) => scope.metrics))
   const readMetric = (name: string, group: string): unknown => {
     const { descriptor, dataPoints } = exported.find((metric) => metric.descriptor.name === name)!
-    const point = dataPoints.find(({ attributes }) => attributes['holdfast.lock.group'] === group)!
-    const { value } = point as { value: number | { count: number } }
-    return [descriptor.unit, typeof value === 'number' ? value : value.count]
+    const counts = dataPoints
+      .filter(({ attributes }) => attributes['holdfast.lock.group'] === group)
+      .map(({ value }) => (typeof value === 'number' ? value : value.count))
+    return [descriptor.unit, counts.reduce((sum, count) => sum + count)]
   }
   expect(readMetric('holdfast.lock.use_time', 'ORDER')).toEqual(['s', 10])
   expect(readMetric('holdfast.lock.losses', 'JOB/NIGHTLY')).toEqual(['{loss}', 1])
@@ -131,9 +161,9 @@ test('OpenTelemetry has the same numbers, in seconds', async () => {
  * `report:a` succeeds, is reset and fails. `report:b` succeeds an hour later. The first run of
  * `sync` hangs for that hour.
  *
- * @returns In Unix seconds: the two successes, and the start of the day.
+ * @returns In Unix seconds: the two successes.
  */
-async function runJobs(): Promise<readonly [number, number, number]> {
+async function runJobs(): Promise<readonly [number, number]> {
   const time = simulatedTime()
   const runtime = time.runtime()
   const locks = connect(memoryBackend({ clocks: time.runtime() }), { runtime })
@@ -148,7 +178,7 @@ async function runJobs(): Promise<readonly [number, number, number]> {
   ).rejects.toThrow('no data')
   void locks.job('sync', { cron: '@hourly' }, () => new Promise(() => {})).run()
   await time.advance(3_600_000)
-  return [first, await succeed('report:b'), first - (first % 86_400)]
+  return [first, await succeed('report:b')]
 }
 
 /** Returns the values of the metric `holdfast_job_NAME` by job. */
@@ -160,7 +190,7 @@ async function readJobMetric(register: Registry, name: string): Promise<object> 
 test('Prometheus has the state of each job, and its last success never goes back', async () => {
   const register = new Registry()
   onTestFinished(prometheus({ register }))
-  const [first, second, today] = await runJobs()
+  const [first, second] = await runJobs()
   const read = (name: string): Promise<object> => readJobMetric(register, name)
   const zeros = { 'report:a': 0, 'report:b': 0, sync: 0 }
   expect(await read('last_success_timestamp_seconds')).toEqual({
@@ -168,17 +198,11 @@ test('Prometheus has the state of each job, and its last success never goes back
     'report:b': second,
     sync: 0,
   })
-  expect(await read('due_timestamp_seconds')).toMatchObject({
-    'report:a': today,
-    'report:b': today + 86_400,
-  })
   expect(await read('running')).toEqual({ ...zeros, sync: 1 })
   expect(await read('failures_total')).toEqual({ ...zeros, 'report:a': 1 })
-  expect(await read('miss_reports_total')).toEqual(zeros)
-  expect(await read('overdue_reports_total')).toEqual({ ...zeros, sync: 1 })
 })
 
-test('a started job has its metrics before its first run, and counts a miss after downtime', async () => {
+test('a started job has its metrics before its first run', async () => {
   const register = new Registry()
   onTestFinished(prometheus({ register }))
   const read = (name: string): Promise<object> => readJobMetric(register, name)
@@ -190,15 +214,8 @@ test('a started job has its metrics before its first run, and counts a miss afte
   const job = locks.job('sync', { cron: '@hourly' }, () => {}).start()
   await time.advance(1000)
   expect(await read('failures_total')).toEqual({ sync: 0 })
-  expect(await read('miss_reports_total')).toEqual({ sync: 0 })
-  expect(await read('due_timestamp_seconds')).toEqual({
-    sync: (await locks.admin.inspectJob('sync'))!.nextAt!.getTime() / 1000,
-  })
-  await time.runUntilSettled(job.stop())
-  await time.advance(3 * 3_600_000)
-  job.start()
-  await time.advance(1000)
-  expect(await read('miss_reports_total')).toEqual({ sync: 1 })
+  expect(await read('running')).toEqual({ sync: 0 })
+  expect(await read('paused_timestamp_seconds')).toEqual({ sync: 0 })
   await time.runUntilSettled(job.stop())
 })
 
@@ -227,17 +244,14 @@ test('OpenTelemetry has the same metrics of jobs, and repeats the timestamps at 
       ]),
     )
   }
-  const [first, second, today] = await runJobs()
+  const [first, second] = await runJobs()
   const timestamps = {
     'holdfast.job.last_success.timestamp': { 'report:a': first, 'report:b': second, sync: 0 },
-    'holdfast.job.due.timestamp': { 'report:a': today, 'report:b': today + 86_400 },
   }
   expect(await collect()).toMatchObject({
     ...timestamps,
     'holdfast.job.running': { 'report:a': 0, sync: 1 },
     'holdfast.job.failures': { 'report:a': 1, sync: 0 },
-    'holdfast.job.miss_reports': { sync: 0 },
-    'holdfast.job.overdue_reports': { 'report:a': 0, sync: 1 },
   })
   expect(await collect()).toMatchObject(timestamps)
   stop()
@@ -248,10 +262,10 @@ test('jobs beyond the first thousand share a counter, and have no last success',
   const register = new Registry()
   onTestFinished(prometheus({ register }))
   for (let tenant = 0; tenant < 1010; tenant += 1)
-    channel('holdfast:job').publish({ lockName: `sync:${tenant}`, type: 'overdue' })
+    channel('holdfast:job').publish({ lockName: `sync:${tenant}`, type: 'failed' })
   const text = await register.metrics()
   expect(text.match(/^holdfast_job_last_success/gm)).toHaveLength(1000)
-  expect(text).toContain('holdfast_job_overdue_reports_total{job_name="other"} 10\n')
+  expect(text).toContain('holdfast_job_failures_total{job_name="other"} 10\n')
 })
 
 test('a hundred groups are distinguished, and no more', async () => {

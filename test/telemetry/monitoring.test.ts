@@ -26,7 +26,8 @@ const rules = read('examples/monitoring/alerts.yml')
 const ruleTests = read('examples/monitoring/alerts.test.yml')
 const dashboard = JSON.parse(read('examples/monitoring/grafana.json')) as Dashboard
 const panelQueries = dashboard.panels.flatMap(({ targets }) => targets.map(({ expr }) => expr))
-const queries = [...panelQueries, ...findAll(rules, /expr: (.*)/g)]
+const ruleQueries = findAll(rules.replaceAll(/^ *#.*\n/gm, ''), /expr: (.*(?:\n {10}.*)*)/g)
+const queries = [...panelQueries, ...ruleQueries]
 const alertNames = findAll(rules, /- alert: (\w+)/g)
 
 /** The labels that Prometheus adds. */
@@ -75,6 +76,7 @@ async function scrapeIncidents(): Promise<Series[]> {
   runJob('idle', '@yearly', () => {})
   runJob('failing', '@yearly', () => expect.fail('no data'))
   runJob('missed', '* * * * *', () => {})
+  runJob('running', '@yearly', () => new Promise(() => {}))
   runJob('overdue', '* * * * *', () => new Promise(() => {}))
   await scrapeFor(4)
   isDown = true
@@ -117,7 +119,7 @@ test('each aggregation and join keeps environments apart, in the words that the 
     queries.join('\n'),
     /(?<![\w:])((?:sum|min|max|avg|count|on)\b.{0,23})/g,
   )
-  expect(operators.length).toBeGreaterThan(40)
+  expect(operators.length).toBeGreaterThan(35)
   expect(operators.filter((text) => !/^\w+ (by )?\(cluster, namespace/.test(text))).toEqual([])
 })
 
@@ -128,6 +130,18 @@ test('each panel filters by environment, and "All" also matches a missing label'
     expect(dashboard.templating.list).toContainEqual(
       expect.objectContaining({ name, includeAll: true, allValue: '.*' }),
     )
+})
+
+test('no query remembers what is gone, or guesses a first increase', () => {
+  expect(ruleQueries).toHaveLength(alertNames.length)
+  expect(queries.filter((query) => /\[\d+[hdw]|offset/.test(query))).toEqual([])
+})
+
+test('the panels of waits and holds leave out elections, and replicas that did not run a job', () => {
+  const selectors = findAll(panelQueries.join('\n'), /(holdfast_lock_(?:wait|use)_time.*?\})/g)
+  expect(selectors).toHaveLength(3)
+  for (const selector of selectors) expect(selector).toContain('kind!="election"')
+  expect(selectors.find((text) => text.includes('_count'))).toContain('outcome!~"acquired|busy"')
 })
 
 test.each(alertNames)(
@@ -142,11 +156,11 @@ test.each(alertNames)(
   },
 )
 
-test('each alert is tested beside a healthy environment, and in a healthy rolling deploy', () => {
+test('each alert is tested beside a healthy environment, and in healthy events', () => {
   const cases = ruleTests.split('- name: ')
   const besideStaging = cases.filter((text) => /namespace="staging"|cluster="us"/.test(text))
   const fired = findAll(besideStaging.join('\n'), /labels: 'ALERTS\{alertname="(\w+)"/g)
   expect(new Set(fired)).toEqual(new Set(alertNames))
-  const deploy = cases.find((text) => text.startsWith('no alert fires in a healthy rolling deploy'))
-  for (const metric of findAll(rules, /(holdfast_\w+)/g)) expect(deploy).toContain(`'${metric}{`)
+  const healthy = cases.find((text) => text.startsWith('no alert fires in healthy events'))
+  for (const metric of findAll(rules, /(holdfast_\w+)/g)) expect(healthy).toContain(`'${metric}{`)
 })

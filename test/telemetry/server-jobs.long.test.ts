@@ -58,6 +58,15 @@ describe.each(EXPORTERS)('%s', (_, createExporter) => {
     expect(await countFailures()).toBe(0)
   })
 
+  test('the metric of the status remains after the last job is removed', async () => {
+    const exporter = createExporter()
+    const { locks, peer, refresh } = await setUp(exporter)
+    await peer.locks.admin.removeJob('backup')
+    exporter.instrument({ locks })
+    await refresh()
+    expect(await exporter.read('job.status')).toEqual({ '': 0 })
+  })
+
   test('a resume on the server ends a pause that this process has seen', async () => {
     const exporter = createExporter()
     const { locks, peer, time, refresh } = await setUp(exporter)
