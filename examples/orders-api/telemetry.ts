@@ -3,7 +3,6 @@ import { context, trace } from '@opentelemetry/api'
 import { AsyncLocalStorageContextManager } from '@opentelemetry/context-async-hooks'
 import type { SpanExporter } from '@opentelemetry/sdk-trace-base'
 import { BasicTracerProvider, BatchSpanProcessor } from '@opentelemetry/sdk-trace-base'
-import { instrument } from 'holdfast/otel'
 import { pino } from 'pino'
 
 export const logger = pino({
@@ -29,4 +28,3 @@ export const tracerProvider = new BasicTracerProvider({
 })
 context.setGlobalContextManager(new AsyncLocalStorageContextManager().enable())
 trace.setGlobalTracerProvider(tracerProvider)
-instrument()
