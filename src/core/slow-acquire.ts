@@ -23,8 +23,13 @@ import { WarningLimiter } from '../util/warning-limiter.ts'
 
 type WaitReport = Omit<HoldfastEvents['holdfast:slow-acquire'], 'lockName' | 'kind' | 'waitedMs'>
 
-/** Each topic has its own limit, so that many slow names cannot hide a deadlock or an outage. */
-type Limiters = Readonly<Record<'names' | 'outages' | 'deadlocks', WarningLimiter>>
+/**
+ * Each topic has its own limit, so that many slow names cannot hide a deadlock or an outage.
+ * `expectedWaits` limits only the queries, because those waits are not logged.
+ */
+type Limiters = Readonly<
+  Record<'names' | 'expectedWaits' | 'outages' | 'deadlocks', WarningLimiter>
+>
 
 /** Keyed by runtime, because each simulated process has its own. */
 const limitersByRuntime = new WeakMap<Runtime, Limiters>()
@@ -33,32 +38,39 @@ const limitersByRuntime = new WeakMap<Runtime, Limiters>()
  * the same information.
  */
 const DEADLINE_MARGIN_MS = 1000
+const WAIT_ADVICE = 'If such a wait is normal, set the option wait to the longest acceptable time.'
 
 /** Starts the periodic reports for one waiter. Cancel the returned timer when the wait ends. */
 export function watchSlowAcquire(client: Client, wait: Acquisition): TimerHandle {
   const { options: request, caller } = wait
   const { slowAcquireAfterMs, slowAcquireIntervalMs } = client.limits
-  const { name, kind } = request
+  const { name, kind, waitMs } = request
+  // Waiting is the purpose of a semaphore or an election, and `wait` says how long is too long.
+  const isWaitExpected = kind !== 'lock' || waitMs < Infinity
+  const limiters = getLimiters(client.timing.runtime)
+  const nameLimiter = isWaitExpected ? limiters.expectedWaits : limiters.names
   let isStopped = false
   const reportWait = async (): Promise<void> => {
     const remainingMs = msBetween(client.timing.timeouts.now(), wait.progress.deadline)
     if (remainingMs < DEADLINE_MARGIN_MS) return
     const hasSubscribers = channels['holdfast:slow-acquire'].hasSubscribers
-    const subject = describeServerDelay(client, wait) ?? name
-    // Do not warn about a waiting election candidate, for which it is normal to wait for days.
-    const isExpectedWait = subject === name && kind === 'election'
-    const limiters = getLimiters(client.timing.runtime)
-    const limiter = subject === name ? limiters.names : limiters.outages
-    const shouldWarn = !hasSubscribers && !isExpectedWait && limiter.claim(subject)
-    // With no event to emit, no warning due and no held lock that could deadlock, do not query the
+    const delay = describeServerDelay(client, wait)
+    const isBehindHolder = delay === undefined
+    const subject = delay ?? name
+    const limiter = isBehindHolder ? nameLimiter : limiters.outages
+    // An expected wait is checked too, because its holder may be an ancestor process. A standby is
+    // not: it is normal for it to wait for days, even for its parent.
+    const isStandby = isBehindHolder && kind === 'election'
+    const isCheckDue = !hasSubscribers && !isStandby && limiter.claim(subject)
+    // With no event to emit, no check due and no held lock that could deadlock, do not query the
     // server. Otherwise each of many waiters would send a needless `inspect`.
-    if (!hasSubscribers && !shouldWarn && !PARENT_PROCESS_LOCK && caller.heldLeases.length === 0)
+    if (!hasSubscribers && !isCheckDue && !PARENT_PROCESS_LOCK && caller.heldLeases.length === 0)
       return
     const report = await fetchWaitReport(client, wait)
     const deadlock = report?.holders.length
       ? await findDeadlock(client, request, caller.heldLeases, report.holders)
       : undefined
-    if (!report || isStopped) return void (shouldWarn && limiter.cancel(subject))
+    if (!report || isStopped) return void (isCheckDue && limiter.cancel(subject))
     const message = deadlock ? `${report.message}\n${deadlock.message}` : report.message
     emit('holdfast:slow-acquire', wait.context, () => ({
       lockName: name,
@@ -71,12 +83,14 @@ export function watchSlowAcquire(client: Client, wait: Acquisition): TimerHandle
     isStopped = deadlock !== undefined
     if (deadlock && limiters.deadlocks.claim(deadlock.message))
       client.log.warn(deadlock.code, deadlock.message, caller.stack)
-    else if (!deadlock && shouldWarn) client.log.warn('SLOW_ACQUIRE', message)
+    if (deadlock || !isCheckDue) return
+    if (!isBehindHolder) client.log.warn('SLOW_ACQUIRE', message)
+    else if (!isWaitExpected) client.log.warn('SLOW_ACQUIRE', `${message}\n${WAIT_ADVICE}`)
   }
   const reportAndReschedule = async (): Promise<void> => {
     // A failed slow-acquire report can be ignored: it is only diagnostic, and if the server is
     // unavailable, the next report says so.
-    await reportWait().catch(() => getLimiters(client.timing.runtime).names.cancel(name))
+    await reportWait().catch(() => nameLimiter.cancel(name))
     if (!isStopped)
       timer = client.timing.timeouts.scheduleAfter(
         Math.min(10 * wait.waitedMs, slowAcquireIntervalMs),
@@ -97,6 +111,7 @@ export function watchSlowAcquire(client: Client, wait: Acquisition): TimerHandle
 function getLimiters(runtime: Runtime): Limiters {
   const limiters = limitersByRuntime.get(runtime) ?? {
     names: new WarningLimiter(runtime),
+    expectedWaits: new WarningLimiter(runtime),
     outages: new WarningLimiter(runtime),
     deadlocks: new WarningLimiter(runtime),
   }

@@ -36,8 +36,9 @@ import { WarningLimiter } from './warning-limiter.ts'
  * These report a long wait. If `holdfast:slow-acquire` has a subscriber, it gets the message
  * instead:
  *
- * - `HOLDFAST_SLOW_ACQUIRE`: a caller has waited for 5 s. The message names the holder, and when
- *   its lease expires. It is emitted once an hour for each of up to 100 names.
+ * - `HOLDFAST_SLOW_ACQUIRE`: a caller has waited for 5 s for the server, or for the holder of a
+ *   lock, whom the message names. Waiting for a holder is not logged with a finite `wait`, or for a
+ *   semaphore or an election. It is emitted once an hour for each of up to 100 names.
  * - `HOLDFAST_DEADLOCK`: two clients each hold a lock that the other waits for. Acquire the locks
  *   in the same order everywhere, or all in one call.
  * - `HOLDFAST_SELF_DEADLOCK`: the enclosing code or a parent process holds the lock. Acquire it

@@ -14,7 +14,7 @@ import { TIMED_OUT } from '../harness/helpers/busy-errors.ts'
 
 const CHILD_PROGRAM = `import { connectWithTimeouts } from '${new URL('../../src/entries/connect.ts', import.meta.url).href}'
 const locks = connectWithTimeouts({ slowAcquireAfterMs: 200, slowAcquireIntervalMs: 500 }, process.env.URL)
-await locks.run('build', () => {})
+await locks.run('build', { wait: process.env.WAIT }, () => {})
 await locks.close()`
 
 test.for(BACKEND_SERVERS)('%s: a waiter is told who holds the lock', async ([, start]) => {
@@ -47,12 +47,17 @@ test.for(BACKEND_SERVERS)('%s: a waiter is told who holds the lock', async ([, s
     '-e',
     CHILD_PROGRAM,
   ]
-  const child = spawn('sh', args, { env: { ...process.env, URL: server.url } })
-  let stderr = ''
-  child.stderr.on('data', (data) => (stderr += String(data)))
-  await expect
-    .poll(() => stderr)
-    .toMatch(/DEADLOCK.* "build" is held by .* \(the build\), which has started this program/)
+  const exits: Promise<unknown>[] = []
+  // A finite `wait` silences the warning of a slow wait, but not this one.
+  for (const wait of [undefined, '10m']) {
+    const child = spawn('sh', args, { env: { ...process.env, URL: server.url, WAIT: wait } })
+    exits.push(once(child, 'exit'))
+    let stderr = ''
+    child.stderr.on('data', (data) => (stderr += String(data)))
+    await expect
+      .poll(() => stderr)
+      .toMatch(/DEADLOCK.* "build" is held by .* \(the build\), which has started this program/)
+  }
   await lease.release()
-  await once(child, 'exit')
+  await Promise.all(exits)
 })

@@ -1,7 +1,7 @@
 /** A caller that waits for more than a few seconds is told who holds the lock. */
 import { subscribe, unsubscribe } from 'node:diagnostics_channel'
 import { expect, onTestFinished, test } from 'vitest'
-import type { HoldfastEvents } from '../../src/index.ts'
+import type { HoldfastEvents, Locks } from '../../src/index.ts'
 import { trackOutcome, collectWarnings, createWorld } from '../harness/helpers/world.ts'
 import { TIMED_OUT } from '../harness/helpers/busy-errors.ts'
 
@@ -15,6 +15,8 @@ function collectSlowAcquires(): SlowAcquireEvent[] {
   return events
 }
 
+const createJob = (locks: Locks) => locks.job('a', { cron: '@daily' }, () => {})
+
 test('a hundred waiters get one warning, which names the holder, and the error at the end does, too', async () => {
   const warnings = collectWarnings()
   const { time, locks, peer } = createWorld()
@@ -22,13 +24,14 @@ test('a hundred waiters get one warning, which names the holder, and the error a
   const waiting = Array.from({ length: 100 }, () =>
     trackOutcome(locks.acquire('build', { wait: '5m' })),
   )
+  for (let index = 0; index < 100; index += 1) trackOutcome(locks.acquire('build'))
   await time.advance(4900)
   expect(warnings).toEqual([])
   await time.advance(400_000)
   const { pid } = peer.runtime.identity
   expect(warnings).toEqual([
     expect.stringMatching(
-      `^HOLDFAST_SLOW_ACQUIRE: waiting for build: .*; held 5s by .* pid ${pid}`,
+      `^HOLDFAST_SLOW_ACQUIRE: waiting for build: .*; held 5s by .* pid ${pid}.*\n.* set the option wait`,
     ),
   ])
   const holder = expect.stringContaining(`pid ${pid}`) as string
@@ -76,7 +79,10 @@ test('behind a holder that has just exited, the warning and the error say when i
   await peer.locks.acquire('a', { ttl: '30s' })
   peer.runtime.kill()
   const timeout = locks.acquire('a', { wait: '10s' }).catch((error: Error) => error.message)
+  const stopWaiting = new AbortController()
+  trackOutcome(locks.acquire('a', { signal: stopWaiting.signal }))
   await time.advance(10_000)
+  stopWaiting.abort()
   const hint = 'Its lease expires in 20 s unless it is renewed.'
   expect(warnings).toEqual([expect.stringContaining('lease 25s')])
   expect(await timeout).toContain(hint)
@@ -101,6 +107,7 @@ test.for(['locks', 'peer'] as const)(
     const getMessage = (wait: number) =>
       locks.acquire('a', { wait }).catch((error: Error) => error.message)
     const errors = Promise.all([getMessage(0), getMessage(10_000)])
+    trackOutcome(locks.acquire('a'))
     await time.advance(10_000)
     const messages = [...(await errors), ...warnings]
     expect(messages).toHaveLength(3)
@@ -124,6 +131,40 @@ test('candidates of an election stand by for days, without a warning', async () 
   void locks.election('leader').acquire()
   await time.advance(600_000)
   expect(warnings).toEqual([])
+})
+
+test.for<[string, number, (locks: Locks) => Promise<unknown>]>([
+  ['a finite wait', 0, (locks) => locks.acquire('a', { wait: '1m' })],
+  ['a multi-lock with a finite wait', 0, (locks) => locks.acquire(['0', 'a'], { wait: '1m' })],
+  ['a job with a finite wait', 0, (locks) => createJob(locks).run({ wait: '1m' })],
+  ['a semaphore', 0, (locks) => locks.semaphore('a', 1).acquire()],
+  ['wait: Infinity', 1, (locks) => locks.acquire('a', { wait: Infinity })],
+  ['a signal', 1, (locks) => locks.acquire('a', { signal: new AbortController().signal })],
+  ['a multi-lock', 1, (locks) => locks.acquire(['0', 'a'])],
+  ['a job with wait: Infinity', 1, (locks) => createJob(locks).run({ wait: Infinity })],
+])('behind a holder, %s causes %i warnings, and an event', async ([, count, call]) => {
+  const warnings = collectWarnings()
+  const { time, locks, peer } = createWorld()
+  await peer.locks.acquire('a', { maxHold: Infinity })
+  await peer.locks.semaphore('a', 1).acquire({ maxHold: Infinity })
+  trackOutcome(call(locks))
+  await time.advance(30_000)
+  expect(warnings).toEqual(Array(count).fill(expect.stringMatching(/^HOLDFAST_SLOW_ACQUIRE/)))
+  const events = collectSlowAcquires()
+  await time.advance(28_000)
+  expect(events).toHaveLength(1)
+})
+
+test('the default wait of a client counts as declared, unless the call lifts it', async () => {
+  const warnings = collectWarnings()
+  const { time, locks, peer } = createWorld({ wait: '1m' })
+  await peer.locks.acquire('a', { maxHold: Infinity })
+  trackOutcome(locks.acquire('a'))
+  await time.advance(10_000)
+  expect(warnings).toEqual([])
+  trackOutcome(locks.acquire('a', { wait: Infinity }))
+  await time.advance(10_000)
+  expect(warnings).toEqual([expect.stringMatching(/^HOLDFAST_SLOW_ACQUIRE/)])
 })
 
 test('an unresponsive server causes one warning for all names, and none if the error says the same', async () => {

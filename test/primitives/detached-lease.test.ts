@@ -383,6 +383,8 @@ test('a blocked caller is told that the holder is detached, and not that it has 
   const hint = /Its lease is detached, and expires in \S+/
   await expect(peer.locks.acquire('a', { wait: 0 })).rejects.toThrow(hint)
   const waiting = peer.locks.acquire('a', { wait: '10s' })
+  // Only a call without `wait` logs a warning.
+  peer.locks.acquire('a').catch(() => {})
   await expect(time.runUntilSettled(waiting)).rejects.toThrow(hint)
   expect(warnings).toEqual([expect.stringMatching(/detached, expires in \S+/)])
   expect(warnings.join()).not.toMatch(/not renewed|crashed/)

@@ -69,7 +69,9 @@ test('acquiring a held name through another client causes a warning, if both use
   await otherStore.acquire('a', { maxHold: Infinity })
   await time.advance(1000)
   const nested = locks.run('a', async () => {
-    await otherStore.acquire('a', { wait: '1m' }).catch(() => {})
+    const stopWaiting = new AbortController()
+    runtime.after(60_000, () => stopWaiting.abort())
+    await otherStore.acquire('a', { signal: stopWaiting.signal }).catch(() => {})
     expect(warnings).toEqual([expect.stringContaining('HOLDFAST_SLOW_ACQUIRE')])
     await peer.locks.run('a', { wait: '1m' }, () => {})
   })

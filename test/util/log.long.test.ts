@@ -82,7 +82,8 @@ test('warnings go to the logger of their client, and not to the process', async 
   const { time, locks, peer } = createWorld({ logger })
   await peer.locks.acquire('a')
   void locks.run('b', () => new Promise(() => {})).catch(() => {})
-  await time.runUntilSettled(locks.acquire('a', { wait: '10s' })).catch(() => {})
+  void locks.acquire('a').catch(() => {})
+  await time.advance(10_000)
   await time.runUntilSettled(locks.close())
   connect('', { logger })
   expect(lines.map((line) => /^\[(\w+)]/.exec(line)?.[1])).toEqual([

@@ -76,8 +76,8 @@ export interface HoldfastEvents {
   /**
    * A caller has waited 5 s for a lock. The event repeats up to once a minute. `message` names the
    * holder or the outage, may span several lines, and can be shown to users as it is. If this
-   * channel has no subscriber, one slow wait an hour for each of up to 100 names is reported as
-   * the warning `HOLDFAST_SLOW_ACQUIRE` instead.
+   * channel has no subscriber, an outage, or a wait for a lock without a finite `wait`, is reported
+   * as the warning `HOLDFAST_SLOW_ACQUIRE` instead, once an hour for each of up to 100 names.
    */
   'holdfast:slow-acquire': LockEventFields & {
     readonly waitedMs: number
