@@ -71,9 +71,8 @@ export function runJob(
     const event = { type: EVENT_TYPE_BY_WARNING[code], name }
     if (code !== 'JOB_OVERDUE') return logInfo(stripControlChars(message), event)
     // The overdue run of another process is reported as the error of the skip.
-    if (!isRunning) return
-    const advice = task.maxHoldMs === Infinity ? ' To limit a run, use --max-hold' : ''
-    logInfo(stripControlChars(message) + advice, event)
+    if (!isRunning || task.maxHoldMs < Infinity) return
+    logInfo(`${stripControlChars(message)} To limit a run, use --max-hold`, event)
   }
   const job = new JobCoordinator(getDependencies(locks), name, schedule, warn)
   const claimJob = async (): Promise<Grant> => {

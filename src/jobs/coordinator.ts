@@ -115,6 +115,14 @@ interface WaitLimit {
 /** For the scheduler, which has a loop of its own. */
 const NO_WAIT: WaitLimit = { deadline: DISTANT_PAST, signal: undefined, retry: FAIL_FAST }
 
+interface OverdueRun {
+  readonly fencingToken: bigint
+  readonly owner: string
+  readonly runningMs: number
+  /** The limit of the process that runs it. In a rolling deploy, this one's may differ. */
+  readonly maxHoldMs: number | null | undefined
+}
+
 /** Receives a message for the operator. The library and the CLI show them differently. */
 export type JobWarner = (
   code: 'JOB_OVERDUE' | 'JOB_FAILED' | 'JOB_MISSED' | 'JOB_CLOCK_SKEW',
@@ -273,7 +281,12 @@ export class JobCoordinator {
   ): Promise<Participant | undefined> {
     const holder = await this.#send((retry) => readHolder(this.#scope, this.name, retry), limit)
     if (holder && toJobRun(holder, now, period.end - period.start).isOverdue)
-      this.#reportOverdue(holder.fencingToken, String(holder.owner), holder.heldMs ?? 0)
+      this.#reportOverdue({
+        fencingToken: holder.fencingToken,
+        owner: String(holder.owner),
+        runningMs: holder.heldMs ?? 0,
+        maxHoldMs: holder.owner.maxHoldMs,
+      })
     return holder
   }
 
@@ -505,33 +518,46 @@ export class JobCoordinator {
     const openAt = isTooLate ? period.end : period.start
     if (Math.min(state.dueAt, expectedAt) >= openAt) return
     const missedAt = this.calendar(openAt - 1).start
-    const isAttempted = (attempts.at(-1)?.scheduledAt ?? 0) >= missedAt
+    const previous = attempts.at(-1)
+    const isAttempted = (previous?.scheduledAt ?? 0) >= missedAt
     if (isAttempted || missedAt < state.skipsUntil) return
+    // A long run and a crash look alike until the outcome is recorded, before the next attempt.
+    if (previous?.type === 'started') return
     if (missedAt === this.#missedAt || missedAt === settledAt) return
     this.#missedAt = missedAt
     this.emit('missed')
+    // Preventing that overlap is what the lock is for, and a run that hangs is reported as overdue.
+    if (previous && hasRunPast(previous, missedAt)) return
     const limit = isTooLate ? `within ${formatElapsed(startWithinMs)}` : 'before the next one'
     this.#warn(
       'JOB_MISSED',
-      `"${this.name}" has missed its occurrence of ${new Date(missedAt).toISOString()}: no attempt could start ${limit}. Check for downtime, an outage or a long run.`,
+      `"${this.name}" has missed its occurrence of ${new Date(missedAt).toISOString()}: no attempt could start ${limit}. Check for downtime or an outage. To skip occurrences on purpose, pause the job.`,
     )
   }
 
   /** Reports this process's own run, because no other call may come while it lasts. */
   #watchForOverdue(lease: LeaseHandle, { start, end }: Period): void {
     const overdueMs = OVERDUE_SHARE * (end - start)
+    const run: OverdueRun = {
+      fencingToken: lease.fencingToken,
+      owner: 'this process',
+      runningMs: overdueMs,
+      maxHoldMs: this.#request.maxHoldMs,
+    }
     const timer = this.#client.timing.timeouts.scheduleAfter(overdueMs, () =>
-      lease.runInContext(() => this.#reportOverdue(lease.fencingToken, 'this process', overdueMs)),
+      lease.runInContext(() => this.#reportOverdue(run)),
     )
     lease.addInternalListener('released', () => timer.cancel())
     lease.addInternalListener('lost', () => timer.cancel())
   }
 
-  #reportOverdue(fencingToken: bigint, owner: string, runningMs: number): void {
+  #reportOverdue({ fencingToken, owner, runningMs, maxHoldMs }: OverdueRun): void {
     const report = `${fencingToken} ${this.calendar(this.#now).start}`
     if (report === this.#lastOverdueReport) return
     this.#lastOverdueReport = report
     this.emit('overdue')
+    // A run that hangs then ends at `maxHold`, which is reported as a failure.
+    if (Number.isFinite(maxHoldMs)) return
     this.#warn(
       'JOB_OVERDUE',
       `"${this.name}" is overdue: ${owner} has been running it for ${formatElapsed(runningMs)}, and no other run can start until it ends.`,
@@ -566,6 +592,12 @@ export class JobCoordinator {
 /** The function has not started, so a closed client must not be reported as a lost lease. */
 function throwIfLost({ loss }: LeaseHandle): void {
   if (loss) throw loss.reason === 'closed' ? loss.cause : loss
+}
+
+/** Whether an attempt ended after `time`. The record of a crash says only when it was noticed. */
+function hasRunPast(outcome: AttemptRecord, time: number): boolean {
+  const isCrash = outcome.type === 'failed' && outcome.error === undefined
+  return !isCrash && outcome.at > time
 }
 
 function toDates({ start, end }: Period): { readonly scheduledAt: Date; readonly dueAt: Date } {

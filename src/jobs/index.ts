@@ -30,6 +30,7 @@ import { JobScheduler, parseStartOptions } from './scheduler.ts'
 import type { Job, JobContext, JobOptions, JobResult, JobRunOptions } from './types.ts'
 
 const RUN_OPTION_NAMES: ReadonlySet<string> = new Set(['wait'])
+const OVERDUE_ADVICE = 'If such a run is normal, set maxHold to the longest acceptable time.'
 
 /** Implements `Locks.job`. */
 export function createJob<T>(
@@ -42,7 +43,7 @@ export function createJob<T>(
   const { client } = scope
   let scheduler: JobScheduler | undefined
   const coordinator = new JobCoordinator(scope, name, options, (code, message) => {
-    client.log.warn(code, message)
+    client.log.warn(code, code === 'JOB_OVERDUE' ? `${message} ${OVERDUE_ADVICE}` : message)
     if (code === 'JOB_FAILED' || code === 'JOB_MISSED') scheduler?.forwardWarning(code, message)
   })
   const callsInProgress = new Set<Promise<unknown>>()

@@ -46,10 +46,10 @@ import { WarningLimiter } from './warning-limiter.ts'
  *
  * These concern jobs and elections:
  *
- * - `HOLDFAST_JOB_MISSED`: no attempt could start in time for an occurrence. Check for downtime, an
- *   outage or a long run.
- * - `HOLDFAST_JOB_OVERDUE`: a run has taken 90% of the time between two occurrences. Check whether
- *   it hangs, and set `maxHold`.
+ * - `HOLDFAST_JOB_MISSED`: no attempt could start in time for an occurrence, and not because the
+ *   previous run was still going. Check for downtime or an outage. A paused job misses nothing.
+ * - `HOLDFAST_JOB_OVERDUE`: a run without a finite `maxHold` has taken 90% of the time between two
+ *   occurrences. Check whether it hangs, and set `maxHold`.
  * - `HOLDFAST_JOB_REPLACED`: a client has started a job of the same name again. Unless that is a hot
  *   reload, give each job its own name.
  * - `HOLDFAST_JOB_CLOCK_SKEW`: on etcd, another replica's clock is over 5 s ahead, so the job runs

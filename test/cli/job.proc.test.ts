@@ -215,6 +215,13 @@ describe('--cron', () => {
     expect(last.stderr).toContain('"x" is done')
   })
 
+  test('a run within its --max-hold does not report itself as overdue', async () => {
+    const sandbox = new CliSandbox()
+    const run = await sandbox.sh('x', 'sleep 2', ...EVERY_SECOND, '--max-hold', '10m').ended
+    expect(run.code).toBe(0)
+    expect(run.stderr).not.toContain('overdue')
+  })
+
   test('an overdue run is reported by its own process, by each skip, and by ls and show', async () => {
     const sandbox = new CliSandbox()
     const holder = await sandbox.startHolder('x', ...EVERY_SECOND)

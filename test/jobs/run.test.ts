@@ -498,7 +498,9 @@ test('an overdue run is reported once per period, by its own process and by call
   expect(warnings).toEqual([])
   await time.advance(5 * MINUTE)
   expect(warnings.splice(0)).toEqual([
-    expect.stringMatching(/^HOLDFAST_JOB_OVERDUE: "report" is overdue: this process .* 54m 00s/),
+    expect.stringMatching(
+      /^HOLDFAST_JOB_OVERDUE: "report" is overdue: this process .* 54m 00s.* maxHold/,
+    ),
   ])
   for (let count = 0; count < 6; count += 1) {
     expect(await job.run()).toMatchObject({ status: 'running', isOverdue: true })
@@ -506,6 +508,38 @@ test('an overdue run is reported once per period, by its own process and by call
   }
   expect(warnings).toEqual(Array(3).fill(expect.stringMatching(/JOB_OVERDUE: .*host-\d+ pid/)))
   expect((await peer.locks.admin.inspectJob('report'))?.currentRun?.isOverdue).toBe(true)
+})
+
+test.for([
+  ['3h', undefined, 0],
+  [undefined, '3h', 2],
+  [Infinity, '3h', 2],
+] as const)(
+  'a run with the maxHold %s, seen by a caller with %s, is logged as overdue %i times',
+  async ([maxHold, callerMaxHold, count]) => {
+    const warnings = collectWarnings()
+    // The default of a client does not apply to jobs.
+    const { time, locks, peer } = createWorld({ maxHold: '5h' })
+    const running = locks.job('report', { cron: '@hourly', maxHold }, hang).run()
+    running.catch(() => {})
+    await time.advance(55 * MINUTE)
+    const job = peer.locks.job('report', { cron: '@hourly', maxHold: callerMaxHold }, () => {})
+    expect(await job.run()).toMatchObject({ status: 'running', isOverdue: true })
+    expect(warnings).toEqual(Array(count).fill(expect.stringMatching(/^HOLDFAST_JOB_OVERDUE/)))
+  },
+)
+
+test('a call that a long run has made skip is not logged as missed by the next one', async () => {
+  const warnings = collectWarnings()
+  const { time, locks, runtime } = createWorld()
+  const job = locks.job('report', { cron: '@hourly', maxHold: '2h' }, () =>
+    sleep(runtime, 70 * MINUTE),
+  )
+  for (let hour = 0; hour < 4; hour += 1) {
+    void job.run()
+    await time.advance(HOUR)
+  }
+  expect(warnings).toEqual([])
 })
 
 test.for([3 * DAY, -3 * DAY])('a clock that is %i ms ahead has no effect', async (skewMs) => {

@@ -412,7 +412,35 @@ test('a run that outlasts two occurrences is followed by the latest one', async 
   await until(1, '19:30')
   expect(starts).toEqual(['01 16:00', '01 18:30', '01 19:00'])
   const codes = warnings.map((text) => text.split(':')[0])
-  expect(new Set(codes)).toEqual(new Set(['HOLDFAST_JOB_OVERDUE', 'HOLDFAST_JOB_MISSED']))
+  expect(new Set(codes)).toEqual(new Set(['HOLDFAST_JOB_OVERDUE']))
+})
+
+test('a long run within its maxHold is overdue, but no replica logs it or calls onError', async () => {
+  const { deployThree, until, starts, warnings, inspect } = await createCluster()
+  const events = collectJobEvents()
+  const onError = vi.fn<(error: unknown) => void>()
+  await until(1, '15:10')
+  const work: ReplicaOptions['work'] = (_, { runtime }) =>
+    sleep(runtime, starts.length === 1 ? 150 * MINUTE : 1000)
+  deployThree({ cron: '@hourly', maxHold: '3h', work, start: { onError } })
+  await until(1, '18:10')
+  expect(await inspect()).toMatchObject({ currentRun: { isOverdue: true } })
+  await until(1, '19:30')
+  expect(starts).toEqual(['01 16:00', '01 18:30', '01 19:00'])
+  expect([warnings, onError.mock.calls]).toEqual([[], []])
+  expect(events.map(({ type }) => type)).toEqual(expect.arrayContaining(['overdue', 'missed']))
+})
+
+test('downtime that began with a crash is reported, although the run has no end', async () => {
+  const { deploy, until, warnings } = await createCluster()
+  await until(1, '15:10')
+  const first = deploy({ cron: '@hourly', maxHold: '3h', work: hang })
+  await until(1, '16:10')
+  kill([first])
+  await until(1, '18:10')
+  deploy({ cron: '@hourly' })
+  await until(1, '18:20')
+  expect(listMisses(warnings)).toEqual(['01T17:00'])
 })
 
 test.for([

@@ -22,7 +22,7 @@ export const run: CliCommand = defineCommand({
     'With --max-hold, holdfast terminates the command in the same way after that time, releases the lock, and exits with 79.',
     'With --cron, the command is a job that succeeds at most once per occurrence of EXPR. holdfast does not wait for an occurrence: crontab or a Kubernetes CronJob calls it, and it runs the latest one. The command receives that time in HOLDFAST_SCHEDULED_AT, in ISO 8601, and the number of the attempt, from 1, in HOLDFAST_ATTEMPT. After holdfast job trigger, HOLDFAST_TRIGGERED is 1. An interval, such as @every 35m, counts from the Unix epoch and takes no --time-zone.',
     'A run succeeds if the command exits with 0 and holdfast has not signaled it to stop. Any other run is recorded as a failure, and the next call tries again. If the job is running, done or paused, holdfast exits with 0, and is silent in cron. With --wait, it first waits for a run in progress, and takes over if that run fails.',
-    'A run that has taken 90% of the time between two occurrences is overdue. Its own holdfast process reports that, and each skipped call prints it and exits with 75.',
+    'A run that has taken 90% of the time between two occurrences is overdue. Its own holdfast process reports that unless it has a --max-hold, and each skipped call prints it and exits with 75.',
     CHILD_ENV_HELP_TEXT,
     DURATION_HELP,
   ],
