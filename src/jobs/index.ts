@@ -19,7 +19,7 @@ import { ClosedError, HoldfastError, LeaseLostError } from '../errors.ts'
 import { checkArguments } from '../util/check-arguments.ts'
 import { parseDuration } from '../util/duration.ts'
 import { checkNotGenerator, warnIfUnfinished } from '../util/unfinished-work.ts'
-import { warnIfInSeconds, warnIfWaitInSeconds } from '../util/unit-warning.ts'
+import { warnIfWaitInSeconds } from '../util/unit-warning.ts'
 import { checkOptionNames } from '../util/validate.ts'
 import { replaceTask } from '../primitives/background-task.ts'
 import type { LockClientDependencies } from '../primitives/lockable.ts'
@@ -61,8 +61,6 @@ export function createJob<T>(
     start(startOptions = {}) {
       checkArguments(arguments, ['options'], 'start({ attempts: 3, onError })')
       const policy = parseStartOptions(startOptions)
-      warnIfInSeconds(client.log, startOptions.backoff, 'backoff')
-      warnIfInSeconds(client.log, startOptions.startWithin, 'startWithin')
       if (client.shutdown.isClosed) throw new ClosedError(name)
       const runClaim = (claim: JobClaim): Promise<JobResult<T>> =>
         runClaimed(client, claim, fn, true)

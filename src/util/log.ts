@@ -78,8 +78,8 @@ import { WarningLimiter } from './warning-limiter.ts'
  * - `HOLDFAST_LOCAL_BACKEND`: an election, a job, or in Kubernetes any lock, only covers this
  *   machine. Set `HOLDFAST_URL` to a server, or to `file:` if that is intended.
  * - `HOLDFAST_DURATION_WITHOUT_UNIT`: a number counts as milliseconds, but probably means seconds.
- *   Add the unit. It is emitted once for each option: for a detached `ttl`, `backoff`, `startWithin`
- *   and `tokenTtl` below 1,000, and for a `wait` below 100 whose timeout is no error, as in `tryRun`.
+ *   Add the unit. It is emitted once for each option: for a detached `ttl` and `tokenTtl` below
+ *   1,000, and for a `wait` below 100 whose timeout is no error, as in `tryRun`.
  * - `HOLDFAST_SHARED_DATABASE`: the MySQL table of the locks is in the application's database,
  *   where a migration tool may drop it. Give the locks their own database, or exclude the table.
  * - `HOLDFAST_EVICTION_POLICY`: Redis evicts keys when its memory is full, and can then grant a lock

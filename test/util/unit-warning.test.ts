@@ -41,18 +41,6 @@ describe.each<[call: string, option: string, range: [number, number], use: Use]>
       await locks.renew(name, token, ttl)
     },
   ],
-  [
-    'start',
-    'backoff',
-    [1, 999],
-    (locks, backoff, name) => createJob(locks, name).start({ backoff }),
-  ],
-  [
-    'start',
-    'startWithin',
-    [1, 999],
-    (locks, startWithin, name) => createJob(locks, name).start({ startWithin }),
-  ],
   ['tryAcquire', 'wait', [1, 99], (locks, wait, name) => locks.tryAcquire(name, { wait })],
   [
     'tryRun',
@@ -85,10 +73,11 @@ describe.each<[call: string, option: string, range: [number, number], use: Use]>
 
 test.each<[string, Duration, Use]>([
   ['a try without a wait', 0, (locks, wait, name) => locks.tryAcquire(name, { wait })],
+  ['a short backoff', 500, (locks, backoff, name) => createJob(locks, name).start({ backoff })],
   [
-    'a retry without a backoff',
-    0,
-    (locks, backoff, name) => createJob(locks, name).start({ backoff }),
+    'a startWithin, whose misses are reported',
+    500,
+    (locks, startWithin, name) => createJob(locks, name).start({ startWithin }),
   ],
   ['a wait whose timeout rejects', 50, (locks, wait, name) => locks.run(name, { wait }, () => {})],
   ['a ttl whose expiry is reported', 600, (locks, ttl, name) => locks.run(name, { ttl }, () => {})],
@@ -97,9 +86,9 @@ test.each<[string, Duration, Use]>([
 })
 
 test('each option has its own warning', async () => {
-  const start: Use = (locks, value, name) =>
-    createJob(locks, name).start({ backoff: value, startWithin: value })
-  expect(await collectWarningsFor(start, [60])).toHaveLength(2)
+  const use: Use = (locks, value, name) =>
+    locks.tryAcquire(name, { detached: true, ttl: 600, wait: value })
+  expect(await collectWarningsFor(use, [60])).toHaveLength(2)
 })
 
 test('all guards of a process warn once of a tokenTtl', () => {
