@@ -96,7 +96,7 @@ export function connectWith(
   })
   const source = unwrapTarget(target) as string | object
   if (opensConnections(source, backend))
-    countClosed = countOpenClient(source, backend.kind, log, connectWith)
+    countClosed = countOpenClient(source, backend.kind, options.prefix, log, connectWith)
   return locks
 }
 

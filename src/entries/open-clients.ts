@@ -15,24 +15,27 @@ interface Usage {
   readonly limiter: WarningLimiter
 }
 
-/** The usage of each server, by its URL without secrets. Driver clients count by their kind. */
+/** The usage by URL without secrets, and by prefix. Driver clients count by their kind. */
 const usages = new Map<string, Usage>()
 
 /**
- * Counts a new client, and warns once an hour if ten or more are open for its target.
+ * Counts a new client, and warns once an hour if ten or more are open for its target and prefix.
  *
  * @param target - A URL or a driver client.
  * @param kind - The kind of its backend.
+ * @param prefix - Its option `prefix`.
  * @param entry - The function that the public `connect` calls. The stack trace starts at its caller.
  * @returns A function to call when the client has closed.
  */
 export function countOpenClient(
   target: string | object,
   kind: string,
+  prefix: string | undefined,
   log: Log,
   entry: Function,
 ): () => void {
-  const key = typeof target === 'string' ? getServer(target) : kind
+  const server = typeof target === 'string' ? formatUrl(target) : kind
+  const key = JSON.stringify([server, prefix])
   const usage = usages.get(key) ?? { openCount: 0, limiter: new WarningLimiter(realRuntime) }
   usages.set(key, usage)
   usage.openCount += 1
@@ -40,18 +43,13 @@ export function countOpenClient(
   if (usage.openCount >= WARNING_THRESHOLD && !isWorkerd() && usage.limiter.claim(kind)) {
     log.warn(
       'TOO_MANY_CLIENTS',
-      `${usage.openCount} clients for ${key} are open, and each keeps its own connections or files until close(). Call connect() once, outside of request handlers, and share the client. The latest was created${formatCallers(entry)}`,
+      `${usage.openCount} clients for ${server} are open, and each keeps its own connections or files until close(). Call connect() once, outside of request handlers, and share the client. The latest was created${formatCallers(entry)}`,
     )
   }
   return () => {
     usage.openCount -= 1
     if (usage.openCount === 0 && usage.limiter.allows(kind)) usages.delete(key)
   }
-}
-
-/** Returns a URL without secrets. If it has a host, only the scheme and the host remain. */
-function getServer(url: string): string {
-  return formatUrl(url).replace(/^([^/]+\/\/)(?:[^/?@]*@)?([^/?@]+)(?:[/?].*)?$/s, '$1$2')
 }
 
 function formatCallers(entry: Function): string {

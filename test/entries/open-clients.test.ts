@@ -21,14 +21,16 @@ test.each([connect, connectToRedis])(
     const warnings = collectWarnings()
     const host = randomUUID()
     // As with IAM authentication, the password changes.
-    const handleRequest = (index: number) => entry(`redis://app:SECRET${index}@${host}/${index}`)
+    const handleRequest = (index: number) => entry(`redis://app:SECRET${index}@${host}/3`)
     const clients = open(9, handleRequest)
     expect(warnings).toEqual([])
     clients.push(...open(5, handleRequest))
     await Promise.all(clients.map((locks) => locks.close()))
     open(10, handleRequest)
     expect(warnings).toEqual([
-      expect.stringContaining(`HOLDFAST_TOO_MANY_CLIENTS: 10 clients for redis://${host} are open`),
+      expect.stringContaining(
+        `HOLDFAST_TOO_MANY_CLIENTS: 10 clients for redis://…@${host}/3 are open`,
+      ),
     ])
     expect(warnings[0]).toMatch(/at handleRequest \(.*open-clients\.test\.ts:\d+/)
     expect(warnings[0]).not.toContain('SECRET')
@@ -73,6 +75,14 @@ test('different servers, and clients that share a connection or have none, cause
   const pglite = { query: async () => ({ rows: [] }), exec() {}, listen() {} } as never
   open(10, () => connect(`redis://${randomUUID()}`))
   for (const target of ['memory:', backend, pglite]) open(10, () => connect(target))
+  expect(warnings).toEqual([])
+})
+
+test('ten databases or ten prefixes on one server cause no warning', () => {
+  const warnings = collectWarnings()
+  const url = `redis://${randomUUID()}`
+  open(10, (index) => connect(`${url}/${index}`))
+  open(10, (index) => connect(url, { prefix: `tenant-${index}:` }))
   expect(warnings).toEqual([])
 })
 
