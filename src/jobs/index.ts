@@ -65,14 +65,10 @@ export function createJob<T>(
       const runClaim = (claim: JobClaim): Promise<JobResult<T>> =>
         runClaimed(client, claim, fn, true)
       scheduler = replaceTask(client, {
-        key: `job:${name}`,
+        kind: 'job',
+        name,
         start: (predecessor) =>
           new JobScheduler(client, coordinator, policy, runClaim, predecessor),
-        warn: () =>
-          client.log.warn(
-            'JOB_REPLACED',
-            `"${name}" was started again, and replaces its earlier version. That is normal after a hot reload. Otherwise, give each job its own name.`,
-          ),
       })
       return job
     },

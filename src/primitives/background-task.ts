@@ -15,29 +15,32 @@ export interface BackgroundTask {
 }
 
 export interface ReplaceOptions<T> {
-  /** The kind and the name of the task, such as `job:report`. */
-  readonly key: string
+  readonly kind: 'job' | 'election'
+  readonly name: string
   /** Creates the task, which must not begin its work until `predecessor` has resolved. */
   readonly start: (predecessor: Promise<void> | undefined) => T
-  /** Called if the previous task had not been stopped. */
-  readonly warn: () => void
 }
 
-/** The latest tasks of each client by key, until they have ended. */
+/** The latest tasks of each client by a key such as `job:report`, until they have ended. */
 const tasksByClient = new WeakMap<Client, Map<string, BackgroundTask>>()
 
-/** Starts a task, and stops the client's previous task with the same key. */
+/** Starts a task, and stops the client's previous task of the same kind and name. */
 export function replaceTask<T extends BackgroundTask>(
   client: Client,
-  { key, start, warn }: ReplaceOptions<T>,
+  { kind, name, start }: ReplaceOptions<T>,
 ): T {
+  const key = `${kind}:${name}`
   const tasks = getTasks(client)
   const previous = tasks.get(key)
   const task = start(previous?.ended)
   // Register first: `stop` runs the application's abort listeners, which may start another task.
   tasks.set(key, task)
   void task.ended.then(() => tasks.get(key) === task && tasks.delete(key))
-  if (previous && !previous.isStopped) warn()
+  if (previous && !previous.isStopped)
+    client.log.warn(
+      'TASK_REPLACED',
+      `this client has started the ${kind} "${name}" again, which stops the earlier one. To replace it on purpose, as in a hot reload, call stop() first. Otherwise, give each ${kind} its own name or its own client.`,
+    )
   previous?.stop()
   return task
 }

@@ -124,13 +124,9 @@ export function startCampaign(
   options: CampaignOptions,
 ): Candidate {
   return replaceTask(client, {
-    key: `election:${name}`,
+    kind: 'election',
+    name,
     start: (predecessor) => createCampaignTask(client, name, sources, options, predecessor),
-    warn: () =>
-      client.log.warn(
-        'CAMPAIGN_REPLACED',
-        `this client campaigns in the election "${name}" again, which stops its earlier campaign. That is normal after a hot reload. Otherwise, give each election its own name, or each candidate its own client.`,
-      ),
   }).candidate
 }
 

@@ -50,18 +50,16 @@ import { WarningLimiter } from './warning-limiter.ts'
  *   previous run was still going. Check for downtime or an outage. A paused job misses nothing.
  * - `HOLDFAST_JOB_OVERDUE`: a run without a finite `maxHold` has taken 90% of the time between two
  *   occurrences. Check whether it hangs, and set `maxHold`.
- * - `HOLDFAST_JOB_REPLACED`: a client has started a job of the same name again. Unless that is a hot
- *   reload, give each job its own name.
  * - `HOLDFAST_JOB_CLOCK_SKEW`: on etcd, another replica's clock is over 5 s ahead, so the job runs
  *   early. Synchronize the clocks.
  * - `HOLDFAST_CAMPAIGN_FAILED`: `onStoppedLeading` threw or the server reported a permanent error,
  *   so this process has left the election. Handle the rejection of `candidate.done`.
- * - `HOLDFAST_CAMPAIGN_REPLACED`: a client has campaigned in the same election again, which stops
- *   its earlier campaign. Unless that is a hot reload, give each election its own name.
  * - `HOLDFAST_CAMPAIGN_RETRYING`: an error that does not end the campaign. If `onStartedLeading`
  *   threw, the leader resigns and campaigns again, so check how far its work got. An error of
  *   `onNewLeader` or `onError` is only reported. An unrecognized error of the server is retried
  *   without end: if this process does not rejoin the election, check the server's log.
+ * - `HOLDFAST_TASK_REPLACED`: a client has started a job or a campaign of the same name again, which
+ *   stops the earlier one. Give each its own name. To replace one on purpose, call `stop()` first.
  * - `HOLDFAST_FORCE_RELEASED`: an operator removed this candidate, and it campaigns again. To keep
  *   it out, stop its process.
  *

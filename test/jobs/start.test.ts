@@ -689,7 +689,7 @@ test('start replaces a job of the same name after its run, as after a hot reload
   expect(starts).toEqual(['02 02:30'])
   expect(newWork).toHaveBeenCalledTimes(1)
   expect(await inspect()).toMatchObject({ lastFailure: undefined })
-  expect(warnings).toEqual([expect.stringContaining('HOLDFAST_JOB_REPLACED: "report"')])
+  expect(warnings).toEqual([expect.stringMatching(/TASK_REPLACED: .* job "report".* stop\(\)/)])
 })
 
 test('a started job keeps its process alive until it is stopped or its client is closed', async () => {

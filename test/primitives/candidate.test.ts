@@ -438,7 +438,7 @@ test('a stopped waiter leaves the queue, and an aborted signal starts nothing', 
   expect(log).toEqual([])
 })
 
-const REPLACED = expect.stringMatching(/^HOLDFAST_CAMPAIGN_REPLACED: .*"a"/)
+const REPLACED = expect.stringMatching(/^HOLDFAST_TASK_REPLACED: .* election "a".* stop\(\)/)
 
 test('a second campaign of a client replaces the first, after its term has ended', async () => {
   const warnings = collectWarnings()
