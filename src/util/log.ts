@@ -15,6 +15,7 @@ import { WarningLimiter } from './warning-limiter.ts'
  *
  * - `HOLDFAST_LEASE_LOST`: a lease was lost or exceeded `maxHold`, and no rejection reports that:
  *   it came from `acquire`, it was the term of a campaign, or its function threw another error.
+ *   A leader that an operator has removed campaigns again. To keep it out, stop its process.
  * - `HOLDFAST_GRACE_PERIOD_EXCEEDED`: a function or a leader is still running `grace` after its
  *   signal aborted. Make it stop on the signal, or set a longer `grace`.
  * - `HOLDFAST_UNFINISHED_WORK`: a critical section has returned an async generator, an Observable
@@ -60,8 +61,6 @@ import { WarningLimiter } from './warning-limiter.ts'
  *   without end: if this process does not rejoin the election, check the server's log.
  * - `HOLDFAST_TASK_REPLACED`: a client has started a job or a campaign of the same name again, which
  *   stops the earlier one. Give each its own name. To replace one on purpose, call `stop()` first.
- * - `HOLDFAST_FORCE_RELEASED`: an operator removed this candidate, and it campaigns again. To keep
- *   it out, stop its process.
  *
  * These concern the configuration:
  *

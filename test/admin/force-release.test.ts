@@ -91,7 +91,7 @@ test('several names: a caller that holds the first and waits for the second is r
   ]).toEqual([undefined, []])
 })
 
-test('campaign: a force-released candidate or leader campaigns again at the end of the queue, with a warning', async () => {
+test('campaign: a force-released candidate or leader campaigns again at the end of the queue, and only a leader warns', async () => {
   const warnings = collectWarnings()
   const world = createWorld()
   const { time, locks, peer, createProcess } = world
@@ -111,7 +111,7 @@ test('campaign: a force-released candidate or leader campaigns again at the end 
   await time.flush()
   expect(await listLabels()).toEqual(['first', 'second', 'third'])
   await forceReleaseFirst(world, 'waiters', 'a', 'election')
-  expect([await listLabels(), warnings.length]).toEqual([['first', 'third', 'second'], 1])
+  expect([await listLabels(), warnings.length]).toEqual([['first', 'third', 'second'], 0])
   await leader.release()
   await time.flush()
   await third.value!.release()
@@ -119,7 +119,5 @@ test('campaign: a force-released candidate or leader campaigns again at the end 
   expect(terms).toHaveLength(1)
   await forceReleaseFirst(world, 'holders', 'a', 'election')
   expect([terms.length, done.settled]).toEqual([2, false])
-  expect(warnings).toEqual(
-    Array(2).fill(expect.stringMatching(/^HOLDFAST_FORCE_RELEASED: .*"a".*campaigns again/)),
-  )
+  expect(warnings).toEqual([expect.stringMatching(/^HOLDFAST_LEASE_LOST: .*"a".*force/)])
 })

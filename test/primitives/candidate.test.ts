@@ -541,7 +541,7 @@ test('a campaign that a deposed leader starts in its callback waits like any fol
   await world.time.advance(1)
   expect([log, warnings]).toEqual([
     ['new started'],
-    [expect.stringContaining('FORCE_RELEASED'), REPLACED],
+    [expect.stringMatching(/LEASE_LOST: .* force-released/), REPLACED],
   ])
 })
 

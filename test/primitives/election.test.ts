@@ -328,7 +328,7 @@ test('a leader that keeps running after a loss is reported', async () => {
   await world.peer.locks.admin.forceRelease('a', terms[0]!.fencingToken, { kind: 'election' })
   await world.time.advance(60_000)
   expect(warnings).toEqual([
-    expect.stringContaining('FORCE_RELEASED'),
+    expect.stringMatching(/LEASE_LOST: .* force-released/),
     expect.stringMatching(/GRACE_PERIOD_EXCEEDED: .* is not a candidate/),
   ])
 })

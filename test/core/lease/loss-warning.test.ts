@@ -277,7 +277,7 @@ test.each<[string, (world: World) => unknown, RegExp]>([
     ({ time }) => time.advance(31_000),
     /^HOLDFAST_LEASE_LOST: .*no longer leads .*maxHold/,
   ],
-  ['is force-released', forceReleaseAll, /^HOLDFAST_FORCE_RELEASED: /],
+  ['is force-released', forceReleaseAll, /^HOLDFAST_LEASE_LOST: .*no longer leads .*force/],
 ])('a campaign whose term %s warns once, even while its work goes on', async (_, lose, report) => {
   const world = setUp()
   let endWork = (): void => {}
