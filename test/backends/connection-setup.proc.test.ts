@@ -379,6 +379,19 @@ for (const [kind, { isMissing, start }] of Object.entries(SERVER_SETUPS))
       for (const secret of ['secret', token, ...ownerTokens]) expect(output).not.toContain(secret)
     })
 
+    test('a clean close logs nothing, at any level', async () => {
+      const lines: string[] = []
+      const record = (line: string): unknown => lines.push(line)
+      const locks = connect(urls.plain, { logger: { warn: record, debug: record }, wait: '1m' })
+      const lease = await locks.acquire('closed-cleanly')
+      // A waiter opens the connection for notifications too.
+      await locks.tryAcquire('closed-cleanly', { wait: '200ms' })
+      await lease.release()
+      lines.length = 0
+      await locks.close()
+      expect(lines).toEqual([])
+    })
+
     test('the error says so if the connection is refused', async () => {
       await expect(connect(urls.refused).acquire('a')).rejects.toThrow('ECONNREFUSED')
     })

@@ -122,7 +122,7 @@ export class ConnectionManager<Connection> {
   readonly #connect: ConnectionFactory<Connection>
   readonly #runtime: Pick<Runtime, 'monotonicMs' | 'after'>
   readonly #isFatalConnectionError: (error: unknown) => boolean
-  readonly #log: Log | undefined
+  #log: Log | undefined
   readonly #slowReplies = new SlowReplyTracker()
   #current: OpenConnection<Connection> | undefined
   /** The set-ups in progress, oldest first. There are at most two. */
@@ -324,6 +324,8 @@ export class ConnectionManager<Connection> {
 
   /** Closes the connection permanently. In-flight and future requests reject with `error`. */
   close(error: BackendError): void {
+    // A close is no failure, and the advice in `error` is meant for a request that comes too late.
+    this.#log = undefined
     this.#lastError = error
     this.#backoffUntil = Infinity
     this.disconnect(error)
