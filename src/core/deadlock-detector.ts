@@ -60,7 +60,8 @@ export async function findDeadlock(
   const isHeldByCaller = blockedHolders.some(({ holderKind }) => holderKind === 'caller')
   if (isHeldByCaller) {
     const ownLeases = held.filter((lease) => lease.heldLock.ref.name === request.queueName)
-    return { code: 'SELF_DEADLOCK', message: describeSelfDeadlock(request, ownLeases) }
+    const message = `${describeSelfDeadlock(request, ownLeases)} If the call is not awaited, make it after the outer lock is released.`
+    return { code: 'SELF_DEADLOCK', message }
   }
   const ancestor = holders.find(isHeldByAncestorProcess)
   if (ancestor) {

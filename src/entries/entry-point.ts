@@ -149,7 +149,7 @@ function warnIfUrlSetAfterConnect(log: Log): void {
   if (process.env['HOLDFAST_URL'] !== undefined)
     log.warn(
       'URL_SET_AFTER_CONNECT',
-      'HOLDFAST_URL was set after connect(), so it has no effect. Start the program with node --env-file=.env',
+      'HOLDFAST_URL was set after connect(), so it has no effect. Start the program with node --env-file=.env, or pass the URL to connect().',
     )
 }
 
@@ -163,7 +163,10 @@ function isBlankTarget(target: unknown): boolean {
  * because locks stored elsewhere would not exclude the other clients.
  */
 function createMissingUrlBackend(createError: () => BackendError, log: Log): Backend {
-  log.warn('NO_URL', `connect got no URL, so every lock will fail: ${createError().message}`)
+  log.warn(
+    'NO_URL',
+    `connect got no URL, so every lock will fail: ${createError().message}\nIf a build step loads this module, call connect() on first use instead.`,
+  )
   return new LazyBackend('none', () => Promise.reject(createError()))
 }
 

@@ -103,7 +103,7 @@ async function runClaimed<T>(
   const stopWatchingExit = lease.addInternalListener('exiting', () =>
     client.log.warn(
       'JOB_FAILED',
-      `"${lease.name}" was interrupted, because the process is exiting.`,
+      `"${lease.name}" was interrupted, because the process is exiting. To let a run finish, await job.stop() first.`,
     ),
   )
   const stopWatchingRequests = lease.on('release-requested', (requester) =>

@@ -54,7 +54,7 @@ function describeLazyWork(result: unknown): string | undefined {
 function describeStartedWork(result: unknown): string | undefined {
   // Only the first element, so that the check costs the same for any number of rows.
   if (!Array.isArray(result) || typeof result[0]?.then !== 'function') return undefined
-  return 'an array of promises, whose work continues without the lock. Await them, as with Promise.all().'
+  return 'an array of promises, whose work continues without the lock. Await them, as with Promise.all(). If they need no lock, return the array inside an object.'
 }
 
 /** Unlike `instanceof`, the tag also identifies a value from another realm, as under Jest. */

@@ -16,7 +16,7 @@ test('code that waits for itself gets a warning that shows the call', async () =
   expect(emitWarning.mock.calls).toMatchObject([
     [
       expect.stringMatching(
-        /^"a" is held by the code that encloses this call.* pass the lease to an inner function that does not lock\.$/,
+        /^"a" is held by the code that encloses this call.* pass the lease to an inner function that does not lock\. If the call is not awaited, .* released\.$/,
       ),
       {
         code: 'HOLDFAST_SELF_DEADLOCK',

@@ -29,8 +29,10 @@ export function withLossWarning<L extends InternalLease>(
 function warnOfAcquiredLease(lease: LeaseHandle, { reason, message }: LeaseLostError): void {
   // A default `maxHold` would otherwise hide a missing `release()`.
   const mayBeForgotten = reason === 'max-hold' && !lease.releaseCalled
-  const advice = mayBeForgotten
-    ? ' release() has not been called since acquire(). If the work needs longer, raise maxHold. Otherwise, release in a finally block, or use run().'
-    : ''
+  let advice = ''
+  if (mayBeForgotten)
+    advice =
+      ' release() has not been called since acquire(). If the work needs longer, raise maxHold. Otherwise, release in a finally block, or use run().'
+  if (reason === 'closed') advice = ' Await release() before close(), or use run().'
   lease.log.warnSync('LEASE_LOST', message + advice, lease.callSite)
 }

@@ -295,3 +295,11 @@ test.each<[string, (world: World) => unknown, RegExp]>([
   await world.time.runUntilSettled(candidate.stop())
   expect(world.warnings).toHaveLength(1)
 })
+
+test('a lease that close() ends is told to release first', async () => {
+  const world = setUp()
+  const lease = await world.locks.acquire('a')
+  await world.time.runUntilSettled(world.locks.close())
+  await lease.release()
+  expect(world.warnings).toEqual([expect.stringMatching(/LEASE_LOST: .* release\(\) before close/)])
+})
