@@ -15,7 +15,7 @@ import type { Locks } from '../locks.ts'
 import { getDependencies } from '../locks.ts'
 import { EXIT_CODE, ExitError } from './exit.ts'
 import type { SignalHandler } from './supervisor/signals.ts'
-import { isInteractive, logInfo, logWarning } from './output.ts'
+import { isInteractive, logInfo, logUnlessQuiet } from './output.ts'
 
 /** The delay before the first "waiting for" message. Most acquisitions finish sooner. */
 const PROGRESS_DELAY_MS = 400
@@ -55,8 +55,8 @@ export async function openClient(
     : createBackendForUrl(url)
   if (backend.kind === 'memory')
     throw new ExitError(EXIT_CODE.invalidConfig, MEMORY_BACKEND_UNSUPPORTED_MESSAGE)
-  // Even with `--quiet`, because the command may run beside another holder.
-  if (isDefaultBackend(url) && isDeployed()) logWarning(LOCAL_BACKEND_WARNING)
+  // Even without a terminal, because the command may run beside another holder.
+  if (isDefaultBackend(url) && isDeployed()) logInfo(LOCAL_BACKEND_WARNING)
   const { ttl = COMMAND_TTL_MS } = options
   const locks = connectWithTimeouts(
     isInteractive()
@@ -76,7 +76,7 @@ function reportFirstRetry(locks: Locks, url: string): void {
   log.onRetry = (cause) => {
     if (getErrorCode(cause) !== 'UNAVAILABLE') return
     log.onRetry = undefined
-    logInfo(
+    logUnlessQuiet(
       `retrying, because ${formatUrl(url || 'file:')} is unavailable: ${getErrorMessage(cause)}`,
     )
   }

@@ -41,15 +41,15 @@ export function getUrlOption(): string | undefined {
   return options.url as string | undefined
 }
 
-/** Logs a message to stderr. `--quiet` suppresses it, unless it is an error. */
+/** Logs a message to stderr. `--quiet` does not suppress it, so no problem goes unreported. */
 export function logInfo(message: string, event: CliEvent = { type: 'note' }): void {
   endProgressLine()
-  if (options.json || !options.quiet || event.type === 'error') writeLog(formatLog(message, event))
+  writeLog(formatLog(message, event))
 }
 
-/** Like `logInfo`, but `--quiet` does not suppress it. */
-export function logWarning(message: string): void {
-  writeLog(formatLog(message, { type: 'note' }))
+/** Logs progress or a normal outcome, which `--quiet` suppresses, except with `--json`. */
+export function logUnlessQuiet(message: string, event?: CliEvent): void {
+  if (options.json || !options.quiet) logInfo(message, event)
 }
 
 function formatLog(message: string, event: CliEvent): string {
@@ -78,7 +78,7 @@ export function flushLog(timeoutMs: number): Promise<void> {
 
 /** Logs a message only with `--verbose` or `--json`. */
 export function logDebug(message: string, event?: CliEvent): void {
-  if (options.json || options.verbose) logInfo(message, event)
+  if (options.json || options.verbose) logUnlessQuiet(message, event)
 }
 
 /** Logs a message only in a terminal, or with `--verbose` or `--json`. Cron would mail it. */
@@ -89,9 +89,8 @@ export function logUnlessUnattended(message: string, event?: CliEvent): void {
 
 /** Overwrites the terminal's progress line. A long message is truncated instead of wrapped. */
 export function updateProgressLine(message: string): void {
-  if (!options.quiet)
-    writeLog(`\r\u001B[K\u001B[?7lholdfast: ${stripControlChars(message)}\u001B[?7h`)
-  hasProgressLine = !options.quiet
+  writeLog(`\r\u001B[K\u001B[?7lholdfast: ${stripControlChars(message)}\u001B[?7h`)
+  hasProgressLine = true
 }
 
 /** Terminates the progress line with a newline, so that it stays on the screen. */

@@ -18,6 +18,7 @@ import { runUnderLock } from './supervisor/run-command.ts'
 import type { Task } from './supervisor/task.ts'
 import { redactSecrets } from './terminal.ts'
 import type { WaitPolicy } from './wait-options.ts'
+import { isConflictSilent } from './wait-options.ts'
 
 const EVENT_TYPE_BY_WARNING = {
   JOB_OVERDUE: 'job.overdue',
@@ -91,11 +92,12 @@ export function runJob(
 async function reportSkip(
   { lockName: name, locks }: Task,
   skip: JobSkip,
-  { conflictCode }: WaitPolicy,
+  policy: WaitPolicy,
 ): Promise<ExitError> {
+  const { conflictCode } = policy
   const event = { type: 'job.skipped', name, ...skip }
   if (skip.status !== 'running' || !skip.isOverdue) {
-    const log = conflictCode === 0 ? logUnlessUnattended : logInfo
+    const log = isConflictSilent(policy) ? logDebug : logInfo
     log(describeSkip(name, skip), event)
     return new ExitError(conflictCode, '')
   }

@@ -48,14 +48,19 @@ export function parseWaitPolicy(
   return { waitMs: wait ?? defaultWaitMs, conflictCode, isQuiet: quiet }
 }
 
+/** A conflict is silent with `--quiet`, and with `-E 0` outside a terminal (as in cron). */
+export function isConflictSilent({ conflictCode, isQuiet }: WaitPolicy): boolean {
+  return isQuiet || (conflictCode === 0 && !isInteractive())
+}
+
 /** Creates the error for a lock that stayed busy, with its holders and how to release it. */
 export async function createConflictError(
   name: string,
-  { waitMs, conflictCode, isQuiet }: WaitPolicy,
+  policy: WaitPolicy,
   inspect: () => Promise<LockStatus | undefined>,
 ): Promise<ExitError> {
-  // A conflict is silent with --quiet, and with -E 0 outside a terminal (as in cron).
-  if (isQuiet || (conflictCode === 0 && !isInteractive())) return new ExitError(conflictCode, '')
+  const { waitMs, conflictCode } = policy
+  if (isConflictSilent(policy)) return new ExitError(conflictCode, '')
   // The holder's details are optional, so a failed lookup must not change the exit code.
   const queue = await inspect().catch(() => undefined)
   const outcome = waitMs ? `timed out after ${formatDuration(waitMs)}` : 'did not wait'

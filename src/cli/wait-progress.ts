@@ -8,6 +8,9 @@ import { hasTokenOf } from './token.ts'
 /** Without a terminal, the progress message is repeated this often even if nothing has changed. */
 const PROGRESS_REPEAT_INTERVAL_MS = 60_000
 
+/** A shorter outage is either over by now, or ends the command with an error of its own. */
+const QUIET_OUTAGE_MS = 5000
+
 const OWN_LEASE_HINT =
   'HOLDFAST_TOKEN is the token of that lease, and locks are not reentrant. Run the command without acquiring the lock again, or release it first'
 
@@ -15,17 +18,26 @@ const OWN_LEASE_HINT =
  * Starts reporting the progress of a slow acquisition. A message is logged whenever the queue
  * position, the holders or the hints change.
  *
+ * @param isQuiet - Report only problems: an outage, a deadlock, or a holder that stopped renewing.
+ *   The subscription is needed even so, or the library would warn of an ordinary wait.
  * @param log - Logs the messages, other than the progress line of a terminal.
  * @returns A function that stops reporting.
  */
-export function startWaitProgressReporter(log: typeof logInfo = logInfo): () => void {
+export function startWaitProgressReporter(
+  isQuiet: boolean,
+  log: typeof logInfo = logInfo,
+): () => void {
   let lastFingerprint = ''
   const handleSlowAcquire = (payload: unknown): void => {
     const { lockName, ...fields } = payload as HoldfastEvents['holdfast:slow-acquire']
     const event = { name: lockName, ...fields }
     const { position, holders, waitedMs, message } = event
-    const advice = holders.some(hasTokenOf) ? [OWN_LEASE_HINT] : formatForceReleaseHints(event)
-    const [statusLine = '', ...hints] = [...message.split('\n'), ...advice]
+    const [statusLine = '', ...problems] = message.split('\n')
+    const isOwnLease = holders.some(hasTokenOf)
+    const isLongOutage = position === undefined && waitedMs > QUIET_OUTAGE_MS
+    const hasProblem = problems.length > 0 || isOwnLease || isLongOutage
+    if (isQuiet && !hasProblem) return
+    const hints = [...problems, ...(isOwnLease ? [OWN_LEASE_HINT] : formatForceReleaseHints(event))]
     const intervalIndex = isInteractive() ? '' : Math.floor(waitedMs / PROGRESS_REPEAT_INTERVAL_MS)
     const holderTokens = holders.map(({ fencingToken }) => fencingToken)
     const fingerprint = [intervalIndex, position, hints.length, ...holderTokens].join()

@@ -10,7 +10,7 @@ import { EXIT_CODE, ExitError, usageError } from '../exit.ts'
 import { closeClient, openClient, warnIfDefaultBackend } from '../open-client.ts'
 import { logDebug, logInfo, printResult, setLogBlocking } from '../output.ts'
 import { SignalHandler } from '../supervisor/signals.ts'
-import { TASK_OPTIONS } from '../supervisor/task.ts'
+import { QUIET_HELP_TEXT, TASK_OPTIONS } from '../supervisor/task.ts'
 import { checkNameIsNotToken } from '../token.ts'
 import { WAIT_OPTIONS, createConflictError, parseWaitPolicy } from '../wait-options.ts'
 import { startWaitProgressReporter } from '../wait-progress.ts'
@@ -22,6 +22,7 @@ export const acquire: CliCommand = defineCommand({
     'Acquire NAME as a detached lease, print its token and exit. The lock stays held until holdfast release receives that token, or --ttl elapses.',
     'Nothing renews the lease, and nothing stops your commands when it expires. If the work is a single command, prefer holdfast run. Locks are not reentrant: holdfast run with the same name waits until this lease ends.',
     'The token is a secret, and the only output on stdout. With --json, the output has name, prefix, token, fencingToken and expiresAt. If holdfast cannot write it, or is interrupted first, it releases the lock. If you discard the output, the lock stays held until it expires.',
+    QUIET_HELP_TEXT,
     DURATION_HELP,
   ],
   options: {
@@ -53,12 +54,12 @@ export const acquire: CliCommand = defineCommand({
       throw usageError('--ttl is missing; nothing renews this lease, so set one such as --ttl 30m')
     const policy = parseWaitPolicy(values)
     const { waitMs, isQuiet } = policy
-    if (!isQuiet) warnIfDefaultBackend(url)
+    warnIfDefaultBackend(url)
     const signalHandler = new SignalHandler()
     const { abortSignal: signal } = signalHandler
     const { locks } = await openClient(url)
     setLogBlocking(false)
-    const stopProgress = isQuiet || waitMs === 0 ? () => {} : startWaitProgressReporter()
+    const stopProgress = startWaitProgressReporter(isQuiet || waitMs === 0)
     const startedAt = performance.now()
     try {
       const lease = await locks

@@ -10,7 +10,12 @@ import type { ExitStatus } from '../exit.ts'
 import { EXIT_CODE, getExitCode } from '../exit.ts'
 import { runUnderLock } from '../supervisor/run-command.ts'
 import type { Task } from '../supervisor/task.ts'
-import { CHILD_ENV_HELP_TEXT, TASK_OPTIONS, createTaskAndOpenClient } from '../supervisor/task.ts'
+import {
+  CHILD_ENV_HELP_TEXT,
+  QUIET_HELP_TEXT,
+  TASK_OPTIONS,
+  createTaskAndOpenClient,
+} from '../supervisor/task.ts'
 import { logDebug, logInfo } from '../output.ts'
 
 /** The minimum time between two campaigns. Limits the restart rate of a crashing command. */
@@ -23,6 +28,7 @@ export const lead: CliCommand = defineCommand({
     'Run the command while this process is the leader of the election NAME. Candidates that use the same server elect one leader. Without --url or HOLDFAST_URL, each machine elects its own.',
     'If leadership is lost, holdfast terminates the command before another candidate can be elected. After the command exits, or is terminated by --max-hold, holdfast campaigns again. After TERM or INT, it waits for the command to exit, hands over and exits.',
     CHILD_ENV_HELP_TEXT,
+    QUIET_HELP_TEXT,
     DURATION_HELP,
   ],
   options: { ...TASK_OPTIONS, ...COMMON_OPTIONS },

@@ -36,6 +36,7 @@ export const ls: CliCommand = defineCommand({
   description: [
     'List each lock with its status, its holders, how long they have held it, and the number of waiters. Locks that need attention come first, with their status in capitals and an explanation below the table. With PREFIX, list only the names that start with it.',
     'Then list each job with its schedule, next attempt, last success and last failure. Jobs with a problem come first. A job is FAILING from a failed attempt until its next success, MISSED if an occurrence has had no attempt for a minute, and OVERDUE if its run has taken 90% of the time between two occurrences. It is paused after holdfast job pause.',
+    'With --quiet, warnings still go to stderr, for example if the list may be incomplete.',
   ],
   options: {
     quiet: { short: 'q', help: 'print only the names of the locks, one per line' },

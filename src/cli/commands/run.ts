@@ -9,7 +9,12 @@ import { closeClient, warnIfDefaultBackend } from '../open-client.ts'
 import { usageError } from '../exit.ts'
 import { parseSchedule, runJob } from '../run-job.ts'
 import { runUnderLock } from '../supervisor/run-command.ts'
-import { CHILD_ENV_HELP_TEXT, TASK_OPTIONS, createTaskAndOpenClient } from '../supervisor/task.ts'
+import {
+  CHILD_ENV_HELP_TEXT,
+  QUIET_HELP_TEXT,
+  TASK_OPTIONS,
+  createTaskAndOpenClient,
+} from '../supervisor/task.ts'
 import { WAIT_OPTIONS, createConflictError, parseWaitPolicy } from '../wait-options.ts'
 
 export const run: CliCommand = defineCommand({
@@ -24,6 +29,7 @@ export const run: CliCommand = defineCommand({
     'A run succeeds if the command exits with 0 and holdfast has not signaled it to stop. Any other run is recorded as a failure, and the next call tries again. If the job is running, done or paused, holdfast exits with 0, and is silent in cron. With --wait, it first waits for a run in progress, and takes over if that run fails.',
     'A run that has taken 90% of the time between two occurrences is overdue. Its own holdfast process reports that unless it has a --max-hold, and each skipped call prints it and exits with 75.',
     CHILD_ENV_HELP_TEXT,
+    QUIET_HELP_TEXT,
     DURATION_HELP,
   ],
   options: {

@@ -14,7 +14,7 @@ import { readMachineClockMs } from '../../runtime/runtime.ts'
 import type { ExitStatus } from '../exit.ts'
 import { EXIT_CODE, ExitError, getExitCode } from '../exit.ts'
 import type { CliEvent } from '../output.ts'
-import { flushLog, logDebug, logInfo, setLogBlocking } from '../output.ts'
+import { flushLog, logDebug, logInfo, logUnlessQuiet, setLogBlocking } from '../output.ts'
 import { startWaitProgressReporter } from '../wait-progress.ts'
 import { ChildCommand } from './child.ts'
 import type { KillDeadline } from './kill-timer.ts'
@@ -62,7 +62,7 @@ export async function runUnderLock(
 ): Promise<ExitStatus> {
   const { lockName, backend, signalHandler, isQuiet } = task
   setLogBlocking(false)
-  const stopProgress = isQuiet ? () => {} : startWaitProgressReporter(logProgress)
+  const stopProgress = startWaitProgressReporter(isQuiet, logProgress)
   const waitOutRecentPause = startPauseDetector()
   const watchdog = new WatchdogClient(backend)
   let lease: LeaseHandle | undefined
@@ -128,9 +128,9 @@ async function superviseCommand(
   let hasSentSignal = false
   /** The error of the last failed renewal, formatted as a suffix for log messages. */
   let renewErrorSuffix = ''
-  const terminateCommand = (reason: string, event: CliEvent): void => {
+  const terminateCommand = (log: typeof logInfo, reason: string, event: CliEvent): void => {
     hasSentSignal = true
-    logInfo(`${reason}; sending ${stopSignal} to the command`, { ...eventFields, ...event })
+    log(`${reason}; sending ${stopSignal} to the command`, { ...eventFields, ...event })
     child.tree.sendSignal(stopSignal)
   }
   const clocks = selectLeaseClocks(machineClocks, task.backend.policy?.pausesDuringSuspend)
@@ -140,10 +140,11 @@ async function superviseCommand(
       // so that the command is signalled only once.
       const killAt = readMachineClockMs() + killInMs
       watchdog.update({ terminateAt: killAt, killAt })
+      // Either message is only progress, because an error follows when the command has ended.
       if (isMaxHoldFirst)
-        return terminateCommand(maxHoldReason, { type: 'lock.max_hold', killInMs })
+        return terminateCommand(logUnlessQuiet, maxHoldReason, { type: 'lock.max_hold', killInMs })
       const reason = `"${stripControlChars(lockName)}" was not renewed in time${renewErrorSuffix}, and its lease expires in ${formatDuration(killInMs)}`
-      terminateCommand(reason, { type: 'lock.at_risk', killInMs })
+      terminateCommand(logUnlessQuiet, reason, { type: 'lock.at_risk', killInMs })
     },
     kill: () => void child.tree.kill(),
   })
@@ -220,7 +221,7 @@ async function superviseCommand(
       killTimer.schedule()
     }),
     lease.on('release-requested', (by = 'another client') =>
-      terminateCommand(`${by} requested the release of "${stripControlChars(lockName)}"`, {
+      terminateCommand(logInfo, `${by} requested the release of "${stripControlChars(lockName)}"`, {
         type: 'lock.release_requested',
         by,
       }),
@@ -244,7 +245,7 @@ async function superviseCommand(
       // Descendants get the same grace period as the command. The kill timer then kills the rest.
       await signalHandler.enterCleanupAndAwait(waitForTreeExit(child))
       await child.tree.kill()
-      if (claim) logJobFailure(claim, status, 'it was terminated')
+      if (claim) logJobFailure(claim, status, 'it was terminated', logUnlessQuiet)
       const reason = isMaxHoldFirst
         ? maxHoldReason
         : `the lease on "${stripControlChars(lockName)}" was not renewed in time`
@@ -317,7 +318,7 @@ async function finishJob(
     if (readMachineClockMs() < noticeAt) return
     noticeAt = Infinity
     const message = `"${lockName}" has succeeded; waiting to record the run, for up to ${formatElapsed(claim.lease.remainingMs)} (${reason})`
-    logInfo(stripControlChars(message))
+    logUnlessQuiet(stripControlChars(message))
   }
   const recording = claim.recordSuccess(end, reportWait).then(
     (problem) => ({ problem }),
@@ -352,13 +353,19 @@ async function recordFailure(
     await signalHandler.enterCleanupAndAwait(claim.recordFailure({ name: 'Command', code }))
 }
 
-function logJobFailure(claim: JobClaim, status: ExitStatus, cause: string): void {
+/** @param log - Pass `logUnlessQuiet` if an error reports the failure too. */
+function logJobFailure(
+  claim: JobClaim,
+  status: ExitStatus,
+  cause: string,
+  log: typeof logInfo = logInfo,
+): void {
   const name = stripControlChars(claim.lease.name)
   // A triggered run may repeat an occurrence that is done, or belong to a paused job.
   const message = claim.isTriggered
     ? `the triggered run of "${name}" has failed (${cause})`
     : `"${name}" is not done (${cause}), so the next call runs it again`
-  logInfo(message, {
+  log(message, {
     type: 'job.failed',
     ...toJobEventFields(claim),
     ...status,

@@ -23,12 +23,15 @@ export const TASK_OPTIONS = {
     help: 'release the lock when the command exits, even if its child processes are still running',
   },
   label: { value: 'TEXT', help: 'a description of the holder, shown by ls, show and ui' },
-  quiet: { short: 'q', help: 'print only errors, and warn of a missing URL' },
+  quiet: { short: 'q', help: 'hide only progress and normal outcomes' },
   verbose: { short: 'v', help: 'log each acquire, renewal and release' },
 } as const
 
 export const CHILD_ENV_HELP_TEXT =
   'The command receives the environment variables HOLDFAST_NAME, HOLDFAST_MODE and HOLDFAST_FENCING_TOKEN. holdfast itself writes only to stderr.'
+
+export const QUIET_HELP_TEXT =
+  '--quiet hides only progress and normal outcomes, such as a wait for a busy lock. It never hides an error or a warning, such as a lost lease, a long outage or a deadlock.'
 
 /** A command to run under a lock, with its lock client and settings. */
 export interface Task extends CliClient {
