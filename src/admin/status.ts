@@ -14,6 +14,7 @@ import { describeJobFailure, findJobRun } from '../jobs/status.ts'
 import type { JobStatus } from '../jobs/types.ts'
 import { formatElapsed, stripControlChars } from '../util/format.ts'
 import type { LockStatus } from './admin.ts'
+import { canReceiveReleaseRequest } from './release-command.ts'
 import type { Status } from './statuses.ts'
 import { getWorseStatus } from './statuses.ts'
 
@@ -84,6 +85,13 @@ export function getHolderStatus({ kind }: Pick<LockStatus, 'kind'>, holder: Part
   const run = findJobRun(holder, 0)
   if (run) return run.isOverdue ? 'overdue' : 'running'
   return isLongHold(owner, heldMs) ? 'long-hold' : 'held'
+}
+
+/** Whether a holder still renews its lease, but the lock's status suggests that its work hangs. */
+export function mayHang(lock: AssessedLock, holder: Participant): boolean {
+  if (lock.status === 'slow-holder') return canReceiveReleaseRequest(holder)
+  const status = getHolderStatus(lock, holder)
+  return status === lock.status && ['overdue', 'long-hold'].includes(status)
 }
 
 /** Describes why an election is failing, as in `Error 42703, 3s ago in web-2 pid 41`, or is `''`. */

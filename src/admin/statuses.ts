@@ -32,6 +32,15 @@ export type Status =
 /** The outcome of removing a waiter, which may hold the lock by now, or have left the queue. */
 export type WaiterRemoval = 'removed' | 'holding' | 'missing'
 
+export const FORCE_RELEASE_RISK =
+  'A forced release does not stop the work, which may continue to write. Only a resource that checks fencing tokens rejects those writes.'
+
+/** The two steps that free a lock whose holder may hang. */
+export const RELEASE_STEPS: Readonly<Record<'request' | 'force', string>> = {
+  request: 'First, request a release. The holder must listen for that, as holdfast run does.',
+  force: `If the holder hangs and ignores the request, restart its process or force the release. ${FORCE_RELEASE_RISK}`,
+}
+
 const LONG_WAIT =
   'A caller has waited for over half of its wait limit (or a minute, if it has none)'
 
@@ -70,7 +79,7 @@ export const STATUSES: Readonly<Record<Status, StatusInfo>> = {
     label: 'Failing',
     severity: 'critical',
     explanation:
-      "A job's latest attempt has failed, or a leader's work keeps throwing. Check the log of the process that ran it.",
+      'The latest attempt to do the work has failed. Check the log of the process that ran it.',
   },
   'long-hold': {
     label: 'Long hold',

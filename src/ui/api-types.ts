@@ -52,7 +52,11 @@ export interface PageParticipant {
   readonly isDeadlocked: boolean
   /** Whether its process could receive a release request, and act on it. */
   readonly canRequestRelease: boolean
-  readonly releaseCommand: string | undefined
+  /** Whether its work may hang, so that a forced release is the step after a request. */
+  readonly mayHang: boolean
+  readonly requestCommand: string | undefined
+  /** Force-releases a holder, or removes a waiter. */
+  readonly forceCommand: string | undefined
   readonly livenessCommand: string | undefined
 }
 
@@ -124,6 +128,8 @@ export interface TableData<R> {
   readonly rows: readonly R[]
   /** How many rows match the search, including those that were left out. */
   readonly count: number
+  /** Whether the server has answered that it has no such rows, whatever the search. */
+  readonly isEmpty: boolean
 }
 
 export interface DashboardSnapshot {
@@ -138,7 +144,7 @@ export interface DashboardSnapshot {
   /** Which held locks the table cannot show, if there may be any. */
   readonly listingCaveat: string | undefined
   readonly allowsRelease: boolean
-  /** A command that acquires a lock, for an empty page. */
+  /** A command that acquires a lock, if the server has no lock, job or election. */
   readonly demoCommand: string | undefined
   /** The totals do not depend on the search. */
   readonly totals: WaiterCount & {

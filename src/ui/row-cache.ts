@@ -31,6 +31,11 @@ export class RowCache<T> {
     return this.#runtime.wallMs() - (this.readAt ?? -Infinity)
   }
 
+  /** Whether the last read has succeeded, and found no rows. */
+  get isKnownEmpty(): boolean {
+    return this.readAt !== undefined && !this.error && this.rows.length === 0
+  }
+
   /** Reads again if the TTL has passed. Calls must not overlap. Never rejects. */
   async refresh(): Promise<void> {
     const startedAt = this.#runtime.monotonicMs()

@@ -51,14 +51,14 @@ export function selectLocks(
   all: readonly LockRow[],
   query: PageQuery,
 ): TableData<LockRow> {
-  const { rows, count } = selectRows(table, all, LOCK_RULES, query)
+  const { rows, ...counts } = selectRows(table, all, LOCK_RULES, query)
   return {
     rows: rows.map((row) => ({
       ...row,
       holders: row.holders.slice(0, 1),
       waiters: row.waiters.slice(0, 1),
     })),
-    count,
+    ...counts,
   }
 }
 
@@ -86,6 +86,7 @@ function selectRows<R extends Row>(
   return {
     rows: matches.slice(0, expand === table ? EXPANDED_ROW_COUNT : COLLAPSED_ROW_COUNT),
     count: matches.length,
+    isEmpty: rows.length === 0,
   }
 }
 

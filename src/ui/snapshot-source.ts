@@ -103,7 +103,7 @@ export class SnapshotSource {
       notices: error ? [] : this.#getNotices(),
       listingCaveat: describeUnlistedLocks(this.#admin),
       allowsRelease,
-      demoCommand: url && `${formatCommand('run', `${this.#target.prefix}demo`, url)} -- sleep 60`,
+      demoCommand: this.#suggestFirstLock(),
       totals: {
         problemCount: [...locks, ...jobs, ...elections].filter(({ status }) =>
           needsAttention(status),
@@ -114,7 +114,7 @@ export class SnapshotSource {
         oldestHoldMs: Math.max(0, ...locks.map(({ heldMs }) => heldMs)),
       },
       locks: selectLocks('locks', locks, query),
-      jobs: selectJobs(jobs, query),
+      jobs: { ...selectJobs(jobs, query), isEmpty: this.#jobs.isKnownEmpty },
       elections: selectLocks('elections', elections, query),
       detail: {
         key: query.open,
@@ -142,6 +142,13 @@ export class SnapshotSource {
     if (this.#locks.error) return false
     await Promise.all(this.#findActiveJobs().map((name) => this.rereadJob(name)))
     return true
+  }
+
+  /** A server with a job or an election is in use, even if the table of locks is empty. */
+  #suggestFirstLock(): string | undefined {
+    const { prefix, url } = this.#target
+    if (!url || !this.#locks.isKnownEmpty || !this.#jobs.isKnownEmpty) return undefined
+    return `${formatCommand('run', `${prefix}demo`, url)} -- sleep 60`
   }
 
   #isStale(ageMs: number, marginMs: number): boolean {

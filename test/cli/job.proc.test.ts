@@ -237,8 +237,10 @@ describe('--cron', () => {
     expect(skip).toMatchObject({ code: 75, stdout: '' })
     expect(skip.stderr).toMatch(new RegExp(`^holdfast: ${overdue}[^]*${release}$`))
     expect(skip.stderr.match(/is overdue/g)).toHaveLength(1)
+    const steps = `${release}[^]*may continue to write[^]* --force --fencing-token \\d+ .*\n`
+    expect((await runCli(sandbox, 'show', 'x')).stdout).toMatch(new RegExp(steps))
     expect((await runCli(sandbox, 'ls')).stdout).toMatch(
-      new RegExp(`${overdue}.*${release}\nJOB .*\nx +OVERDUE, running for .* none +none\n$`),
+      new RegExp(`${overdue}[^]*${steps}\nJOB .*\nx +OVERDUE, running for .* none +none\n$`),
     )
     expect((await runCli(sandbox, 'show', 'x')).stdout).toMatch(/^ +status +OVERDUE, running for /m)
     expect(JSON.parse((await runCli(sandbox, 'ls', '--json')).stdout)).toMatchObject([
@@ -304,6 +306,7 @@ describe('failures', () => {
     )
     const { stdout } = await runCli(sandbox, 'show', 'x')
     expect(stdout).toMatch(/^ +status +FAILING\n[^]*^ +due since /m)
+    expect(stdout).not.toContain('leader')
     expect(stdout).toMatch(new RegExp(`attempt 1 for .*\n.* pid ${failed.pid} .*\n +cause `))
     const lastFailure = { attempt: 1, error: { name: 'Command', code: 'EXIT_3' } }
     expect(JSON.parse((await runCli(sandbox, 'show', 'x', '--json')).stdout)).toMatchObject([

@@ -299,7 +299,7 @@ test('the commands to copy name the whole lock, and no hostile host', async () =
     { livenessCommand: expect.stringMatching(/^ssh db-1 ps -fp \d+$/) },
     { livenessCommand: undefined },
     { livenessCommand: undefined },
-    { releaseCommand: 'holdfast release shop:order:45 --request --url "redis://a b"' },
+    { requestCommand: 'holdfast release shop:order:45 --request --url "redis://a b"' },
   ])
   // Without an address, the command would ask another server, and say that the lock is free.
   const unnamed = new SnapshotSource(peer.admin, {

@@ -20,9 +20,9 @@ import {
   EXPLANATION_WIDTH,
   describeDeadlock,
   describeDetachedLease,
+  describeReleaseSteps,
   describeUnresponsiveHolders,
   formatStatus,
-  suggestReleaseCommand,
   toLockJson,
 } from '../format-lock.ts'
 import { formatColumns, wrapText } from '../terminal.ts'
@@ -39,7 +39,10 @@ export const ls: CliCommand = defineCommand({
     'With --quiet, warnings still go to stderr, for example if the list may be incomplete.',
   ],
   options: {
-    quiet: { short: 'q', help: 'print only the names of the locks, one per line' },
+    quiet: {
+      short: 'q',
+      help: 'print only the names of the locks, one per line',
+    },
     ...COMMON_OPTIONS,
   },
   examples: [
@@ -114,7 +117,9 @@ export function formatLockTable(queues: readonly AssessedLock[]): string {
   const notes = [...Map.groupBy(problems, ({ status }) => status)].flatMap(([status, affected]) => [
     '',
     ...wrapText(`${formatStatus(status)}: ${STATUSES[status].explanation}`, EXPLANATION_WIDTH),
-    ...affected.flatMap(describeCauses).map((line) => `  ${line}`),
+    ...[...affected.flatMap(describeCauses), ...describeReleaseSteps(affected)].map(
+      (line) => `  ${line}`,
+    ),
   ])
   return [table, ...notes.map((line) => `${line}\n`)].join('')
 }
@@ -134,9 +139,7 @@ function describeCauses(queue: AssessedLock): string[] {
 function describeOverdueRuns(queue: LockStatus): string[] {
   return queue.holders.flatMap((holder) => {
     const run = findJobRun(holder, Date.now())
-    if (!run?.isOverdue) return []
-    const command = suggestReleaseCommand(queue, holder)
-    return `${describeOverdueRun(queue.name, run)}${command ? `. To stop it: ${command}` : ''}`
+    return run?.isOverdue ? describeOverdueRun(queue.name, run) : []
   })
 }
 

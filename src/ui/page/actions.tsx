@@ -1,6 +1,7 @@
 /** The buttons that change a lock or a job, and the dialog that confirms them. */
 import type { JSX } from 'preact'
 import type { WaiterRemoval } from '../../admin/statuses.ts'
+import { FORCE_RELEASE_RISK, RELEASE_STEPS } from '../../admin/statuses.ts'
 import type { JobAction, JobRow, LockRow, PageParticipant } from '../api-types.ts'
 import { CHANGE_REQUEST } from '../api-types.ts'
 import { page, resolveUrl, showFeedback } from './state.ts'
@@ -131,41 +132,48 @@ export interface HolderProps {
 
 export function ReleaseButtons({ lock, holder }: HolderProps): JSX.Element {
   const { name, exactName, kind } = lock
-  const { displayName, fencingToken, canRequestRelease } = holder
+  const { displayName, fencingToken, canRequestRelease, mayHang } = holder
   const path = `release?${new URLSearchParams({ name: exactName, kind, fencingToken })}`
   const done = `${displayName} no longer holds ${name}.`
   const failed = `Could not release ${name}`
   return (
-    <div class="actions">
-      {canRequestRelease && (
+    <>
+      {mayHang && (
+        <small>
+          {RELEASE_STEPS.request} {RELEASE_STEPS.force}
+        </small>
+      )}
+      <div class="actions">
+        {canRequestRelease && (
+          <ActionButton
+            label="Request release"
+            path={`${path}&request=true`}
+            sending="Requested. The holder may finish its work first."
+            failed={failed}
+            describeResult={({ released }) =>
+              released
+                ? done
+                : `${name} was not released within 10 s. Its holder may not listen for release requests.`
+            }
+          />
+        )}
         <ActionButton
-          label="Request release"
-          path={`${path}&request=true`}
-          sending="Requested. The holder may finish its work first."
+          label="Force release…"
+          path={`${path}&request=false`}
+          isDangerous
+          dialog={{
+            title: `Force-release ${name}?`,
+            text: `The holder is ${displayName}. ${FORCE_RELEASE_RISK}`,
+            button: 'Force-release the lock',
+          }}
+          sending="Force-releasing…"
           failed={failed}
           describeResult={({ released }) =>
-            released
-              ? done
-              : `${name} was not released within 10 s. Its holder may not listen for release requests.`
+            released ? done : `That hold of ${name} had already ended.`
           }
         />
-      )}
-      <ActionButton
-        label="Force release…"
-        path={`${path}&request=false`}
-        isDangerous
-        dialog={{
-          title: `Force-release ${name}?`,
-          text: `This does not stop the work of ${displayName}, which may continue to write. Only a resource that checks fencing tokens rejects those writes.`,
-          button: 'Force-release the lock',
-        }}
-        sending="Force-releasing…"
-        failed={failed}
-        describeResult={({ released }) =>
-          released ? done : `That hold of ${name} had already ended.`
-        }
-      />
-    </div>
+      </div>
+    </>
   )
 }
 

@@ -1,6 +1,6 @@
 /** The detail panel of one lock, job or election. */
 import type { JSX } from 'preact'
-import { STATUSES } from '../../admin/statuses.ts'
+import { FORCE_RELEASE_RISK, RELEASE_STEPS, STATUSES } from '../../admin/statuses.ts'
 import { formatElapsed } from '../../util/format.ts'
 import type { DashboardSnapshot, LockRow } from '../api-types.ts'
 import type { HolderProps, WaiterProps } from './actions.tsx'
@@ -10,10 +10,22 @@ import { JobDetail } from './job-detail.tsx'
 import { closeDetailPanel } from './state.ts'
 
 const REQUEST_HELP = 'Request a release, if the holder listens for that:'
-const FORCE_HELP = 'Force-release the lock. Work that is still running may continue to write:'
+const FORCE_HELP = `Force-release the lock. ${FORCE_RELEASE_RISK}`
 const REMOVE_HELP = 'Remove this waiter, and check again before you remove another:'
 
 type Permission = Pick<DashboardSnapshot, 'allowsRelease'>
+
+function ReleaseCommands({ holder }: HolderProps): JSX.Element {
+  const { mayHang, canRequestRelease, requestCommand, forceCommand } = holder
+  if (!canRequestRelease) return <Command help={FORCE_HELP} text={forceCommand} />
+  if (!mayHang) return <Command help={REQUEST_HELP} text={requestCommand} />
+  return (
+    <>
+      <Command help={RELEASE_STEPS.request} text={requestCommand} />
+      <Command help={RELEASE_STEPS.force} text={forceCommand} />
+    </>
+  )
+}
 
 function Holder({ lock, holder, allowsRelease }: HolderProps & Permission): JSX.Element {
   const { process, maxHoldMs, fencingToken, isForeign } = holder
@@ -34,22 +46,14 @@ function Holder({ lock, holder, allowsRelease }: HolderProps & Permission): JSX.
     'Fencing token': fencingToken !== '0' && fencingToken,
     Client: isForeign && 'another library, which holdfast cannot release',
   }
-  const release =
-    allowsRelease && !isForeign ? (
-      <ReleaseButtons lock={lock} holder={holder} />
-    ) : (
-      <Command
-        help={holder.canRequestRelease ? REQUEST_HELP : FORCE_HELP}
-        text={holder.releaseCommand}
-      />
-    )
+  const Release = allowsRelease && !isForeign ? ReleaseButtons : ReleaseCommands
   return (
     <section>
       <h3>Holder {lock.holderCount > 1 && <Badge status={holder.status} />}</h3>
       <Facts facts={facts} />
       <Command help="Check whether the process is still running:" text={holder.livenessCommand} />
       {/* Removing a waiter ends a deadlock, and leaves no holder working without its lock. */}
-      {lock.status !== 'deadlock' && release}
+      {lock.status !== 'deadlock' && <Release lock={lock} holder={holder} />}
     </section>
   )
 }
@@ -68,7 +72,7 @@ function DeadlockedWaiter({ lock, waiter, allowsRelease }: WaiterProps & Permiss
       {allowsRelease ? (
         <RemoveWaiterButton lock={lock} waiter={waiter} />
       ) : (
-        <Command help={REMOVE_HELP} text={waiter.releaseCommand} />
+        <Command help={REMOVE_HELP} text={waiter.forceCommand} />
       )}
     </section>
   )

@@ -54,6 +54,7 @@ export function Table<R extends Row>({
   columns,
   rows,
   count,
+  isEmpty,
   children,
 }: TableProps<R>): JSX.Element {
   const { expand, open, text, only } = getQuery()
@@ -79,7 +80,9 @@ export function Table<R extends Row>({
           isTruncated && <Link to={{ expand: table }}>Show more</Link>
         )}
       </div>
-      {count === 0 && <div class="empty">{text || only ? noMatch : children}</div>}
+      {text || only
+        ? count === 0 && <div class="empty">{noMatch}</div>
+        : isEmpty && <div class="empty first-use">{children}</div>}
       <table aria-labelledby={table} hidden={count === 0}>
         <thead>
           <tr>
