@@ -20,6 +20,7 @@ groups:
           description: 'The server is down, unreachable or too slow. Run holdfast doctor where the application runs.'
           runbook_url: 'docs/troubleshooting.md#lock-server-outage'
       - alert: LockLost
+        # "closed" means that the application has closed its client, as in a shutdown.
         expr: |
           sum by (cluster, namespace, group, reason) (
             increase(holdfast_lock_losses_total{reason!="closed"}[5m])
@@ -76,7 +77,8 @@ groups:
           description: 'One name may be stuck or overloaded. holdfast ls shows the waiters, and who blocks them.'
           runbook_url: 'docs/troubleshooting.md#a-lock-is-stuck'
       - alert: LeaderFailing
-        # The sum covers replicas that fail in turn. for exceeds the range, so that one burst, as in a database restart, does not fire.
+        # The sum covers replicas that fail in turn. "for" exceeds the range, so that one burst, as
+        # in a database restart, does not fire.
         expr: sum by (cluster, namespace, group) (increase(holdfast_leader_failures_total[10m])) > 0
         for: 15m
         labels: { severity: warning }
@@ -110,8 +112,8 @@ groups:
           description: 'The replicas probably store their locks in different places. Compare their URLs and prefixes.'
           runbook_url: 'docs/troubleshooting.md#several-leaders'
       - alert: JobPaused
-        # 0 means that the job is not paused. A process that has not seen a resume yet does not
-        # count. The range bridges a deploy.
+        # 0 means that the job is not paused, so the first process that sees a resume ends the
+        # alert. The range bridges a deploy.
         expr: |
           time() - (
             min by (cluster, namespace, job_name) (

@@ -67,7 +67,7 @@ export const STATUSES: Readonly<Record<Status, StatusInfo>> = {
     label: 'Overdue',
     severity: 'critical',
     explanation:
-      "A run has taken over 90% of its job's period, and no other run can start until it ends. Stop it if it hangs, and limit runs with maxHold.",
+      "A run has taken over 90% of its job's period, and no other run can start until it ends. Stop it if it hangs. If it is only slow, run the job less often.",
   },
   missed: {
     label: 'Missed',

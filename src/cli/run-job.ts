@@ -109,6 +109,6 @@ async function reportSkip(
   const details = lock ? `\n${formatLockDetails({ ...lock, waiters: [] }).trimEnd()}` : ''
   return new ExitError(
     conflictCode || EXIT_CODE.lockHeld,
-    `${describeOverdueRun(name, skip)}. If it hangs, stop it with holdfast release, and limit future runs with --max-hold${details}`,
+    `${describeOverdueRun(name, skip)}. If it hangs, and no --max-hold ends it, holdfast show prints the steps that stop it${details}`,
   )
 }
