@@ -420,17 +420,17 @@ test('a jump of the wall clock expires no lease, because that could cause two ho
 
 test('a lease expires on time if the clock is set back right after the first grant', () => {
   const table = new LockTable()
-  table.acquire(createRequest('dead'), clockAt(5000))
+  table.acquire(requestBy('dead'), clockAt(5000))
   const tryAt = (ms: number): string =>
-    table.acquire(createRequest('next', { blocking: false }), clockAt(ms)).status
+    table.acquire(requestBy('next', { blocking: false }), clockAt(ms)).status
   expect([0, 99, 100].map(tryAt)).toEqual(['rejected', 'rejected', 'held'])
 })
 
 test('the removal of a waiter counts as a change, so that its successor monitors another owner', () => {
   const table = new LockTable()
-  for (const ownerToken of ['1', '2', '3']) table.acquire(createRequest(ownerToken), clockAt(0))
+  for (const ownerToken of ['1', '2', '3']) table.acquire(requestBy(ownerToken), clockAt(0))
   table.hasChanged = false
-  table.release(createRequest('2'), clockAt(0))
+  table.release(requestBy('2'), clockAt(0))
   expect(table.hasChanged).toBe(true)
 })
 
