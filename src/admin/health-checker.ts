@@ -1,11 +1,11 @@
 /** Implements `Locks.ping`. */
 import type { LockRequest } from '../contract.ts'
-import { MAX_CAPACITY } from '../contract.ts'
 import type { Client } from '../core/client.ts'
 import type { CallHandler } from '../core/transport/dispatcher.ts'
 import { BackendError, HoldfastError, UnavailableError } from '../errors.ts'
 import type { TimeoutInstant } from '../runtime/instant.ts'
 import { DISTANT_PAST, msBetween } from '../runtime/instant.ts'
+import { createSharedRequest } from '../util/command.ts'
 import type { Duration } from '../util/duration.ts'
 import { getErrorMessage } from '../util/error-info.ts'
 import { formatDuration } from '../util/format.ts'
@@ -109,15 +109,10 @@ export class HealthChecker {
     const { dispatcher, timing } = this.#client
     probe.awaiting = 'confirm a write'
     // The lock is shared, so an earlier trial whose release was lost cannot block it.
-    const request = (this.#trialRequest ??= {
-      name: this.#trialName,
-      ownerToken: timing.runtime.token(),
-      weight: 1,
-      capacity: MAX_CAPACITY,
-      ttlMs: TRIAL_LOCK_TTL_MS,
-      waiterTtlMs: TRIAL_LOCK_TTL_MS,
-      blocking: false,
-    })
+    const request = (this.#trialRequest ??= createSharedRequest(
+      { name: this.#trialName, ownerToken: timing.runtime.token() },
+      TRIAL_LOCK_TTL_MS,
+    ))
     const release = (): void => {
       this.#trialRequest = undefined
       this.#trialGrantedAt = timing.timeouts.now()

@@ -7,7 +7,6 @@
  * holders ignore it.
  */
 import type { RequestSnapshot, QueueSnapshot } from '../contract.ts'
-import { MAX_CAPACITY } from '../contract.ts'
 import type { LeaseInstant } from '../runtime/instant.ts'
 import { addMs, nextMultiple } from '../runtime/instant.ts'
 import { inspectQueue, pollQueueSnapshots } from '../core/inspect.ts'
@@ -16,6 +15,7 @@ import type { Call } from '../core/transport/dispatcher.ts'
 import type { LeaseHandle } from '../core/lease/lease.ts'
 import { ClosedError } from '../errors.ts'
 import { decodeOwnerInfo, formatOwner, isDetachedOwner } from '../core/request/owner-info.ts'
+import { createSharedRequest } from '../util/command.ts'
 
 const HOLDER_POLL_INTERVAL_MS = 1000
 /** Every job and every command of the CLI listens. The shortest ones need no subscription. */
@@ -111,16 +111,8 @@ async function publishAndWait(
   const ref = { name: getReleaseRequestQueueName(queue), ownerToken: runtime.token() }
   // A release request is stored as a shared lock on the `release-request:` queue, so concurrent
   // release requests never block each other.
-  const sharedRequest = {
-    weight: 1,
-    capacity: MAX_CAPACITY,
-    blocking: false,
-    ttlMs,
-    waiterTtlMs: ttlMs,
-  }
   const request = {
-    ...ref,
-    ...sharedRequest,
+    ...createSharedRequest(ref, ttlMs),
     metadata: client.metadataEncoder.encode(
       { label, ttlMs, renewalTtlMs: undefined },
       { releaseTargets: fencingTokens.join(' ') },

@@ -4,7 +4,6 @@
  */
 import { inspectQueue } from '../core/inspect.ts'
 import type { Command, QueueSnapshot, RequestRef } from '../contract.ts'
-import { MAX_CAPACITY } from '../contract.ts'
 import type { Client } from '../core/client.ts'
 import type { OwnerInfo } from '../core/request/owner-info.ts'
 import { deriveOwnerToken } from '../core/request/owner-token.ts'
@@ -12,6 +11,7 @@ import type { RetryLimit } from '../core/transport/retrier.ts'
 import { UnavailableError } from '../errors.ts'
 import { addMs } from '../runtime/instant.ts'
 import type { LockClientDependencies } from '../primitives/lockable.ts'
+import { createSharedRequest } from '../util/command.ts'
 import type { LogSnapshot, StoredRecord } from './records.ts'
 import { parseRecords } from './records.ts'
 
@@ -123,12 +123,7 @@ export class JobLog {
   #toCommand({ stored, ttlMs, owner }: NewRecord): Command<'acquire'> {
     const options = { label: undefined, ttlMs, renewalTtlMs: undefined }
     const request = {
-      ...this.#getRef(stored),
-      weight: 1,
-      capacity: MAX_CAPACITY,
-      ttlMs,
-      waiterTtlMs: ttlMs,
-      blocking: false,
+      ...createSharedRequest(this.#getRef(stored), ttlMs),
       detached: true,
       metadata: this.#client.metadataEncoder.encode(options, { ...owner, jobRecord: stored }),
     } as const

@@ -8,10 +8,10 @@
  * records its schedule again if that is missing.
  */
 import { inspectQueue } from '../core/inspect.ts'
-import { MAX_CAPACITY } from '../contract.ts'
 import type { Client } from '../core/client.ts'
 import { runWithoutLocks } from '../core/lock-context.ts'
 import { FAIL_FAST } from '../core/transport/retrier.ts'
+import { createSharedRequest } from '../util/command.ts'
 import { Sleeper } from './sleeper.ts'
 
 /** Without the client's prefix, because an operator may name the same job with another one. */
@@ -34,13 +34,7 @@ const toKey = (logQueueName: string): string => JSON.stringify({ jobLog: logQueu
 export async function wakeReplicas(client: Client, logQueueName: string): Promise<void> {
   const { dispatcher, retrier, timing } = client
   const request = {
-    name: QUEUE_NAME,
-    ownerToken: timing.runtime.token(),
-    weight: 1,
-    capacity: MAX_CAPACITY,
-    ttlMs: TTL_MS,
-    waiterTtlMs: TTL_MS,
-    blocking: false,
+    ...createSharedRequest({ name: QUEUE_NAME, ownerToken: timing.runtime.token() }, TTL_MS),
     detached: true,
     metadata: toKey(logQueueName),
   } as const

@@ -4,12 +4,12 @@
  * backends need no extra command. It is never removed, and expires within 20 s.
  */
 import type { QueueSnapshot } from '../contract.ts'
-import { MAX_CAPACITY } from '../contract.ts'
 import type { Client } from '../core/client.ts'
 import type { ResolvedOptions } from '../core/request/options.ts'
 import type { OwnerInfo } from '../core/request/owner-info.ts'
 import { decodeOwnerInfo } from '../core/request/owner-info.ts'
 import { toStoredError } from '../core/request/stored-error.ts'
+import { createSharedRequest } from '../util/command.ts'
 
 /** A leader that has lasted this long has recovered from earlier failures. */
 export const STABLE_TERM_MS = 10_000
@@ -37,14 +37,9 @@ export function recordFailedTerm(
 ): void {
   const ttlMs = backoffMs + STABLE_TERM_MS
   const fields = { error: toStoredError(thrown, false) }
+  const ref = { name: FAILURE_QUEUE_PREFIX + prefix + name, ownerToken: timing.runtime.token() }
   const request = {
-    name: FAILURE_QUEUE_PREFIX + prefix + name,
-    ownerToken: timing.runtime.token(),
-    weight: 1,
-    capacity: MAX_CAPACITY,
-    ttlMs,
-    waiterTtlMs: ttlMs,
-    blocking: false,
+    ...createSharedRequest(ref, ttlMs),
     detached: true,
     shortRetention: true,
     metadata: metadataEncoder.encode({ label, ttlMs, renewalTtlMs: undefined }, fields),
