@@ -1,5 +1,4 @@
 /** `holdfast run --cron`: maps the decisions of `JobCoordinator` to messages and exit codes. */
-import { withoutRetries } from '../admin/admin.ts'
 import { getDependencies } from '../locks.ts'
 import type { JobWarner } from '../jobs/coordinator.ts'
 import { JobCoordinator } from '../jobs/coordinator.ts'
@@ -11,14 +10,13 @@ import { stripControlChars } from '../util/format.ts'
 import type { ExitStatus } from './exit.ts'
 import { EXIT_CODE, ExitError, getExitCode, usageError } from './exit.ts'
 import { describeOverdueRun, describeSkip } from './format-job.ts'
-import { formatLockDetails } from './format-lock.ts'
 import { logDebug, logInfo, logUnlessUnattended } from './output.ts'
 import type { Grant } from './supervisor/run-command.ts'
 import { runUnderLock } from './supervisor/run-command.ts'
 import type { Task } from './supervisor/task.ts'
 import { redactSecrets } from './terminal.ts'
 import type { WaitPolicy } from './wait-options.ts'
-import { isConflictSilent } from './wait-options.ts'
+import { describeHolders, isConflictSilent } from './wait-options.ts'
 
 const EVENT_TYPE_BY_WARNING = {
   JOB_OVERDUE: 'job.overdue',
@@ -102,11 +100,7 @@ async function reportSkip(
     return new ExitError(conflictCode, '')
   }
   logDebug(describeSkip(name, skip), event)
-  // The holder's details are optional, so a failed lookup must not change the exit code.
-  const lock = await withoutRetries(locks.admin)
-    .inspect(name)
-    .catch(() => undefined)
-  const details = lock ? `\n${formatLockDetails({ ...lock, waiters: [] }).trimEnd()}` : ''
+  const details = await describeHolders(locks, name, 'lock')
   return new ExitError(
     conflictCode || EXIT_CODE.lockHeld,
     `${describeOverdueRun(name, skip)}. If it hangs, and no --max-hold ends it, holdfast show prints the steps that stop it${details}`,

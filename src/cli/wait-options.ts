@@ -1,5 +1,7 @@
 /** The options that `run` and `acquire` share for a busy lock, and the error that reports it. */
-import type { LockStatus } from '../admin/admin.ts'
+import { withoutRetries } from '../admin/admin.ts'
+import type { QueueKind } from '../core/request/options.ts'
+import type { Locks } from '../locks.ts'
 import { formatDuration, stripControlChars } from '../util/format.ts'
 import type { ParsedArgs } from './args.ts'
 import { EXIT_CODE, ExitError, usageError } from './exit.ts'
@@ -55,16 +57,27 @@ export function isConflictSilent({ conflictCode, isQuiet }: WaitPolicy): boolean
 
 /** Creates the error for a lock that stayed busy, with its holders and how to release it. */
 export async function createConflictError(
+  locks: Locks,
   name: string,
+  kind: QueueKind,
   policy: WaitPolicy,
-  inspect: () => Promise<LockStatus | undefined>,
 ): Promise<ExitError> {
   const { waitMs, conflictCode } = policy
   if (isConflictSilent(policy)) return new ExitError(conflictCode, '')
-  // The holder's details are optional, so a failed lookup must not change the exit code.
-  const queue = await inspect().catch(() => undefined)
   const outcome = waitMs ? `timed out after ${formatDuration(waitMs)}` : 'did not wait'
-  const details = queue ? `\n${formatLockDetails({ ...queue, waiters: [] }).trimEnd()}` : ''
-  const message = `"${stripControlChars(name)}" is held; ${outcome}${details}`
-  return new ExitError(conflictCode, message)
+  const details = await describeHolders(locks, name, kind)
+  return new ExitError(conflictCode, `"${stripControlChars(name)}" is held; ${outcome}${details}`)
+}
+
+/** Returns the lines that follow the error for a busy lock, or `''` if its holders are unknown. */
+export async function describeHolders(
+  locks: Locks,
+  name: string,
+  kind: QueueKind,
+): Promise<string> {
+  // The holder's details are optional, so a failed lookup must not change the exit code.
+  const lock = await withoutRetries(locks.admin)
+    .inspect(name, { kind })
+    .catch(() => undefined)
+  return lock ? `\n${formatLockDetails({ ...lock, waiters: [] }).trimEnd()}` : ''
 }

@@ -3,7 +3,6 @@ import type { Locks } from '../../locks.ts'
 import type { DetachedLease } from '../../primitives/detached-lease.ts'
 import { isLockBusyError } from '../../util/error-info.ts'
 import { formatDuration, stripControlChars } from '../../util/format.ts'
-import { withoutRetries } from '../../admin/admin.ts'
 import type { CliCommand } from '../args.ts'
 import { COMMON_OPTIONS, DURATION_HELP, defineCommand } from '../args.ts'
 import { EXIT_CODE, ExitError, usageError } from '../exit.ts'
@@ -71,7 +70,7 @@ export const acquire: CliCommand = defineCommand({
     } catch (error) {
       if (signal.aborted && error === signal.reason) return { signal: error as NodeJS.Signals }
       if (!isLockBusyError(error)) throw error
-      throw await createConflictError(name, policy, () => withoutRetries(locks.admin).inspect(name))
+      throw await createConflictError(locks, name, 'lock', policy)
     } finally {
       await closeClient(locks, signalHandler)
     }

@@ -1,7 +1,5 @@
 /** `holdfast run NAME -- command…`: holds a lock while a command runs. */
 import type { Lease } from '../../core/lease/lease.ts'
-import type { LockStatus } from '../../admin/admin.ts'
-import { withoutRetries } from '../../admin/admin.ts'
 import { isLockBusyError } from '../../util/error-info.ts'
 import type { CliCommand } from '../args.ts'
 import { COMMON_OPTIONS, DURATION_HELP, defineCommand } from '../args.ts'
@@ -115,9 +113,7 @@ export const run: CliCommand = defineCommand({
     } catch (error) {
       // A busy lock is an error for a job only if the job runs under that lock itself.
       if (isJob || !isLockBusyError(error)) throw error
-      const inspect = (): Promise<LockStatus | undefined> =>
-        withoutRetries(locks.admin).inspect(lockName, { kind: permits ? 'semaphore' : 'lock' })
-      throw await createConflictError(lockName, policy, inspect)
+      throw await createConflictError(locks, lockName, permits ? 'semaphore' : 'lock', policy)
     } finally {
       await closeClient(locks, signalHandler)
     }
