@@ -5,6 +5,7 @@
 import { constants } from 'node:os'
 import { parseArgs } from 'node:util'
 import { parseDuration } from '../util/duration.ts'
+import { getErrorCode, getErrorMessage } from '../util/error-info.ts'
 import type { QueueKind } from '../core/request/options.ts'
 import { MAX_SEMAPHORE_LIMIT, QUEUE_KINDS } from '../core/request/options.ts'
 import { didYouMean } from '../util/format.ts'
@@ -126,19 +127,17 @@ export function parseOptions<O extends OptionSpecs>(
     ])
     return { values: Object.fromEntries(values) as OptionValues<O>, positionals }
   } catch (error) {
-    if (!isParseArgsError(error)) throw error
+    if (!getErrorCode(error)?.startsWith('ERR_PARSE_ARGS')) throw error
     // Keep only the first sentence of Node's `parseArgs` error. The rest suggests putting the
     // argument after `--`, which in holdfast starts the child command.
-    const message = redactSecrets(error.message.split(/\.(?:\s|$)/, 1).join())
+    const message = redactSecrets(
+      getErrorMessage(error)
+        .split(/\.(?:\s|$)/, 1)
+        .join(),
+    )
     const unknownFlag = /^Unknown option '(--[^'=]+)/.exec(message)?.[1] ?? ''
     throw usageError(`${message}${didYouMean(unknownFlag, names.map(formatFlag))}`)
   }
-}
-
-function isParseArgsError(error: unknown): error is Error {
-  return (
-    error instanceof Error && 'code' in error && String(error.code).startsWith('ERR_PARSE_ARGS')
-  )
 }
 
 function parseValue(name: string, { value: placeholder }: OptionSpec, rawValue: unknown): unknown {

@@ -1,6 +1,5 @@
 /** Prints `holdfast:slow-acquire` events, with force-release hints for unresponsive holders. */
-import { subscribe, unsubscribe } from 'node:diagnostics_channel'
-import type { HoldfastEvents } from '../core/lease/events.ts'
+import { subscribe } from '../telemetry/subscribe.ts'
 import { formatForceReleaseHints } from './format-lock.ts'
 import { endProgressLine, isInteractive, logInfo, updateProgressLine } from './output.ts'
 import { hasTokenOf } from './token.ts'
@@ -28,8 +27,7 @@ export function startWaitProgressReporter(
   log: typeof logInfo = logInfo,
 ): () => void {
   let lastFingerprint = ''
-  const handleSlowAcquire = (payload: unknown): void => {
-    const { lockName, ...fields } = payload as HoldfastEvents['holdfast:slow-acquire']
+  const unsubscribe = subscribe('holdfast:slow-acquire', ({ lockName, ...fields }) => {
     const event = { name: lockName, ...fields }
     const { position, holders, waitedMs, message } = event
     const [statusLine = '', ...problems] = message.split('\n')
@@ -46,10 +44,9 @@ export function startWaitProgressReporter(
       for (const each of messages) log(each, { type: 'lock.waiting', ...event })
     lastFingerprint = fingerprint
     if (isInteractive()) updateProgressLine(statusLine)
-  }
-  subscribe('holdfast:slow-acquire', handleSlowAcquire)
+  })
   return () => {
-    unsubscribe('holdfast:slow-acquire', handleSlowAcquire)
+    unsubscribe()
     endProgressLine()
   }
 }

@@ -13,6 +13,7 @@ import { QUIET_HELP_TEXT, TASK_OPTIONS } from '../supervisor/task.ts'
 import { checkNameIsNotToken } from '../token.ts'
 import { WAIT_OPTIONS, createConflictError, parseWaitPolicy } from '../wait-options.ts'
 import { startWaitProgressReporter } from '../wait-progress.ts'
+import { pollForSignals } from '../../runtime/next-tick.ts'
 
 export const acquire: CliCommand = defineCommand({
   positional: 'NAME',
@@ -104,8 +105,8 @@ async function printTokenOrRelease(
   signal: AbortSignal,
 ): Promise<void> {
   const { name, token, fencingToken } = lease
-  // Node delivers a pending signal in the poll phase, which runs between these two ticks.
-  for (let tick = 0; tick < 2; tick += 1) await new Promise(setImmediate)
+  // Node delivers a pending signal in the poll phase, which this waits for.
+  await pollForSignals()
   if (!signal.aborted && printResult(`${token}\n`, lease)) return
   await locks.release(name, token).catch((error: unknown) => {
     logInfo(

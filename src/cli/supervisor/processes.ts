@@ -6,7 +6,7 @@
  */
 import { isatty } from 'node:tty'
 import { IS_LINUX, IS_WINDOWS } from '../../backends/shared/platform.ts'
-import type { OpenFd } from '../../runtime/procfs.ts'
+import type { OpenFd, ProcessStat } from '../../runtime/procfs.ts'
 import {
   getProcessStatPath,
   listOpenFds,
@@ -16,13 +16,7 @@ import {
   readProcessTitle,
 } from '../../runtime/procfs.ts'
 
-export interface ProcessInfo {
-  readonly pid: number
-  /** The executable name, possibly truncated by the kernel. */
-  readonly name: string
-  readonly parentPid: number
-  readonly processGroupId: number
-  readonly sessionId: number
+export interface ProcessInfo extends Omit<ProcessStat, 'isZombie' | 'isKernelThread'> {
   /** The start time in the system's own unit, or `UNKNOWN_START_TIME`. Guards against pid reuse. */
   readonly startedAt: number
 }

@@ -2,9 +2,7 @@
  * Supervises a command under a lease. If the lease cannot be renewed, the command is killed before
  * another client can acquire the lock.
  */
-import { subscribe, unsubscribe } from 'node:diagnostics_channel'
 import { setTimeout as sleep } from 'node:timers/promises'
-import type { HoldfastEvents } from '../../core/lease/events.ts'
 import type { JobClaim } from '../../jobs/claim.ts'
 import type { LeaseHandle, Lease } from '../../core/lease/lease.ts'
 import { stripControlChars, formatDuration, formatElapsed } from '../../util/format.ts'
@@ -16,6 +14,7 @@ import { EXIT_CODE, ExitError, getExitCode } from '../exit.ts'
 import type { CliEvent } from '../output.ts'
 import { flushLog, logDebug, logInfo, logUnlessQuiet, setLogBlocking } from '../output.ts'
 import { startWaitProgressReporter } from '../wait-progress.ts'
+import { subscribe } from '../../telemetry/subscribe.ts'
 import { ChildCommand } from './child.ts'
 import type { KillDeadline } from './kill-timer.ts'
 import { KillTimer, machineClocks } from './kill-timer.ts'
@@ -192,13 +191,11 @@ async function superviseCommand(
   )
   killTimer.schedule()
 
-  const handleSuspended = (payload: unknown): void => {
-    const event = payload as HoldfastEvents['holdfast:suspended']
+  const stopWatchingFailures = subscribe('holdfast:suspended', (event) => {
     if (event.fencingToken === lease.fencingToken && event.lockName === lockName)
       renewErrorSuffix = ` (${stripControlChars(getErrorMessage(event.error))})`
-  }
-  const handleRenew = (payload: unknown): void => {
-    const event = payload as HoldfastEvents['holdfast:renew']
+  })
+  const stopWatchingRenewals = subscribe('holdfast:renew', (event) => {
     if (event.fencingToken !== lease.fencingToken || event.lockName !== lockName) return
     renewErrorSuffix = ''
     logDebug(`renewed "${stripControlChars(lockName)}"`, {
@@ -212,9 +209,7 @@ async function superviseCommand(
     if (killTimer.isTerminationDue) return
     killTimer.setDeadline(computeDeadline())
     watchdog.update(computeDeadline())
-  }
-  subscribe('holdfast:suspended', handleSuspended)
-  subscribe('holdfast:renew', handleRenew)
+  })
   const leaseListenerRemovers = [
     lease.on('lost', () => {
       killTimer.setDeadline({ terminateAt: 0, killAt: 0 })
@@ -274,8 +269,8 @@ async function superviseCommand(
     else if (outcome) logDebug(`released "${stripControlChars(lockName)}"`, event)
     return finalStatus
   } finally {
-    unsubscribe('holdfast:suspended', handleSuspended)
-    unsubscribe('holdfast:renew', handleRenew)
+    stopWatchingFailures()
+    stopWatchingRenewals()
     stopSupervising()
   }
 }
