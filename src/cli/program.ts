@@ -47,8 +47,8 @@ export async function runCommand(
   command: CliCommand,
   args: readonly string[],
 ): Promise<ExitStatus> {
-  const separatorIndex = command.hasChildCommand ? args.indexOf('--') : -1
-  const cliArgs = separatorIndex < 0 ? args : args.slice(0, separatorIndex)
+  const hasSeparator = command.hasChildCommand && args.includes('--')
+  const cliArgs = hasSeparator ? args.slice(0, args.indexOf('--')) : args
   // Apply `--json` before parsing, so that usage errors are reported as JSON too.
   configureOutput({ json: cliArgs.includes('--json') })
   const { values, positionals } = parseOptions(command.options, cliArgs)
@@ -59,7 +59,7 @@ export async function runCommand(
     return { code: 0 }
   }
   configureOutput(values)
-  const childCommand = separatorIndex < 0 ? [] : args.slice(separatorIndex + 1)
+  const childCommand = args.slice(cliArgs.length + 1)
   validatePositionals(name, command, positionals, childCommand)
   return command.execute({ values, positional: positionals[0] ?? '', childCommand })
 }

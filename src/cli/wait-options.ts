@@ -46,8 +46,7 @@ export function parseWaitPolicy(
     throw usageError('--nonblock does not wait; omit it or --wait')
   if (!Number.isInteger(conflictCode) || conflictCode > 255)
     throw usageError(`--conflict-exit-code is ${conflictCode}; use a number from 0 to 255`)
-  const defaultWaitMs = nonblock ? 0 : undefined
-  return { waitMs: wait ?? defaultWaitMs, conflictCode, isQuiet: quiet }
+  return { waitMs: nonblock ? 0 : wait, conflictCode, isQuiet: quiet }
 }
 
 /** A conflict is silent with `--quiet`, and with `-E 0` outside a terminal (as in cron). */

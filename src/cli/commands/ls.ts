@@ -50,31 +50,27 @@ export const ls: CliCommand = defineCommand({
     { text: 'in a script', line: 'held=$(holdfast ls -q migrate) && [ -z "$held" ] && echo idle' },
   ],
   async execute({ values: { url, quiet }, positional: prefix }) {
-    const { queues, jobs, isEmpty, prefixHint, caveat } = await withLockClient(
-      url,
-      async (locks) => {
-        const queues = await Array.fromAsync(locks.admin.list(prefix))
-        const jobs = quiet ? [] : await listJobs(locks, prefix, queues)
-        const isEmpty = queues.length === 0 && jobs.length === 0
-        // The locks outside of the prefix can explain a deadlock, or a name that was not found.
-        const mayReadOthers = prefix !== '' && !quiet
-        const assessed = mayReadOthers
-          ? await assessSelectedLocks(locks, queues)
-          : assessLocks(queues)
-        return {
-          queues: assessed,
-          isEmpty,
-          caveat: describeUnlistedLocks(locks.admin),
-          jobs: jobs.map((job) => assessJob(job, assessed)),
-          prefixHint:
-            isEmpty && mayReadOthers ? await describePrefixedNames(locks, prefix, true) : undefined,
-        }
-      },
-    )
-    if (isEmpty) {
-      checkNameIsNotToken(prefix)
-      warnIfDefaultBackend(url)
-    }
+    const { queues, jobs, prefixHint, caveat } = await withLockClient(url, async (locks) => {
+      const queues = await Array.fromAsync(locks.admin.list(prefix))
+      const jobs = quiet ? [] : await listJobs(locks, prefix, queues)
+      const isEmpty = queues.length === 0 && jobs.length === 0
+      if (isEmpty) {
+        checkNameIsNotToken(prefix)
+        warnIfDefaultBackend(url)
+      }
+      // The locks outside of the prefix can explain a deadlock, or a name that was not found.
+      const mayReadOthers = prefix !== '' && !quiet
+      const assessed = mayReadOthers
+        ? await assessSelectedLocks(locks, queues)
+        : assessLocks(queues)
+      return {
+        queues: assessed,
+        caveat: describeUnlistedLocks(locks.admin),
+        jobs: jobs.map((job) => assessJob(job, assessed)),
+        prefixHint:
+          isEmpty && mayReadOthers ? await describePrefixedNames(locks, prefix, true) : undefined,
+      }
+    })
     queues.sort((a, b) => compareStatuses(a.status, b.status) || (a.name < b.name ? -1 : 1))
     if (caveat) logInfo(caveat)
     const subject = prefix ? `no lock with the prefix "${stripControlChars(prefix)}"` : 'nothing'

@@ -26,6 +26,10 @@ export const show: CliCommand = defineCommand({
         locks.admin.inspectJob(name),
       ])
       const isUnknown = queues.length === 0 && !job
+      if (isUnknown) {
+        checkNameIsNotToken(name)
+        warnIfDefaultBackend(url)
+      }
       const assessed = await assessSelectedLocks(locks, queues)
       return {
         queues: assessed,
@@ -33,10 +37,6 @@ export const show: CliCommand = defineCommand({
         prefixHint: isUnknown ? await describePrefixedNames(locks, name) : undefined,
       }
     })
-    if (queues.length === 0 && !job) {
-      checkNameIsNotToken(name)
-      warnIfDefaultBackend(url)
-    }
     const sections = queues.map((queue) => {
       const usage = queue.kind === 'semaphore' ? `, ${formatPermitUsage(queue)}` : ''
       return `${stripControlChars(name)}: ${queue.kind}${usage}\n${formatAssessedLock(queue)}`
