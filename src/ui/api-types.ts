@@ -50,7 +50,7 @@ export interface PageParticipant {
   readonly isForeign: boolean
   /** Whether this is one of the waiters that form a deadlock. */
   readonly isDeadlocked: boolean
-  /** Whether its process could receive a release request, and act on it. */
+  /** Whether its process could receive a release request. */
   readonly canRequestRelease: boolean
   /** Whether its work may hang, so that a forced release is the step after a request. */
   readonly mayHang: boolean
