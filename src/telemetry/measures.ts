@@ -388,9 +388,9 @@ class JobMetrics {
     meters.jobFailures(Number(type === 'failed'), labels)
     if (!isTracked) return
     // An event may know less than an earlier one: after a removal, or from another client.
-    const latestAt = Math.max(knownAt ?? 0, lastSuccessAt?.getTime() ?? 0)
+    const latestAt = Math.max(knownAt ?? 0, toUnixSeconds(lastSuccessAt))
     this.#lastSuccessAtByName.set(name, latestAt)
-    meters.jobLastSuccess.observe(() => latestAt / 1000, labels)
+    meters.jobLastSuccess.observe(() => latestAt, labels)
     // Without a due time, this process has not reached the server, and knows of no pause.
     if (dueAt) meters.jobPaused.observe(() => toUnixSeconds(pausedAt), labels)
     const isNewRun = type === 'started' && !this.#runningNames.has(name)

@@ -77,7 +77,7 @@ export function instrument(options: InstrumentOptions = {}): () => void {
   checkOptionalBoolean(spans, 'spans')
   stopPreviousRecording()
   const meter = metrics.getMeter('holdfast')
-  const callbackRemovers: (() => void)[] = []
+  const cleanups: (() => void)[] = []
   const meters = createMetricRecorders({
     createObservable({ name, unit, description }, collect) {
       const gauge = meter.createObservableGauge(name, { unit, description })
@@ -91,7 +91,7 @@ export function instrument(options: InstrumentOptions = {}): () => void {
         previous = current
       }
       gauge.addCallback(observe)
-      callbackRemovers.push(() => gauge.removeCallback(observe))
+      cleanups.push(() => gauge.removeCallback(observe))
     },
     createRecorder({ name, type, ...instrumentOptions }) {
       if (type === 'histogram') {
@@ -105,14 +105,12 @@ export function instrument(options: InstrumentOptions = {}): () => void {
       return (value, labels) => sum.add(value, toAttributes(labels))
     },
   })
-  const stopRecording = startRecordingMetrics(meters, measureOptions)
-  const stopSpans = spans ? startRecordingSpans() : undefined
-  callbackRemovers.push(suppressBackgroundTraces())
-  if (meter === createNoopMeter()) callbackRemovers.push(warnOfLateMeterProvider())
+  cleanups.push(startRecordingMetrics(meters, measureOptions))
+  if (spans) cleanups.push(startRecordingSpans())
+  cleanups.push(suppressBackgroundTraces())
+  if (meter === createNoopMeter()) cleanups.push(warnOfLateMeterProvider())
   stopPreviousRecording = () => {
-    stopRecording()
-    stopSpans?.()
-    for (const remove of callbackRemovers) remove()
+    for (const cleanUp of cleanups) cleanUp()
   }
   return stopPreviousRecording
 }
