@@ -141,20 +141,14 @@ async function findLocksBlockedByCaller(
   const add = (
     lock: ParentLock | undefined,
     holder: BlockedLock['holderKind'],
-    rootLockName = lock?.name,
+    rootLockName?: string,
   ): void => {
-    if (
-      !lock ||
-      rootLockName === undefined ||
-      blocked.size >= SEARCH_LIMIT ||
-      blocked.has(formatLockKey(lock))
-    )
-      return
+    if (!lock || blocked.size >= SEARCH_LIMIT || blocked.has(formatLockKey(lock))) return
     blocked.set(formatLockKey(lock), {
       name: lock.name,
       fencingToken: lock.fencingToken,
       holderKind: holder,
-      rootLockName,
+      rootLockName: rootLockName ?? lock.name,
     })
   }
   for (const each of held)

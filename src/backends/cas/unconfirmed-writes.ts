@@ -1,6 +1,7 @@
 import type { Command } from '../../contract.ts'
 import { BackendError } from '../../errors.ts'
 import type { Clocks } from '../../runtime/runtime.ts'
+import { isServerError } from '../../util/backoff.ts'
 import type { AppliedCommand } from './commands.ts'
 import { isDetached, isRelease } from './commands.ts'
 import { CACHE_TTL_MS } from './document-cache.ts'
@@ -34,8 +35,7 @@ export class UnconfirmedWrites {
 
   /** Records that the write of a working copy, with these commands applied, has thrown `error`. */
   recordWriteError(error: unknown, applied: readonly AppliedCommand[], copy: WorkingCopy): void {
-    if (!(error instanceof BackendError) || error.code === 'UNAVAILABLE')
-      this.#interruptedVersion = copy.version
+    if (!isServerError(error)) this.#interruptedVersion = copy.version
     for (const { command, result } of applied) {
       if (result !== true || this.hasRemovedRequest(command)) continue
       const isShared =

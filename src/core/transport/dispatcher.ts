@@ -28,7 +28,7 @@ import type { TimerHandle } from '../../runtime/timer-queue.ts'
 import type { Timing } from '../../runtime/timing.ts'
 import { getQueueName } from '../../util/command.ts'
 import { getErrorMessage, isProgrammingError } from '../../util/error-info.ts'
-import { isTimeout } from '../../util/backoff.ts'
+import { isServerError, isTimeout } from '../../util/backoff.ts'
 import { formatCount, formatDuration } from '../../util/format.ts'
 import type { HeapNode } from '../../util/heap.ts'
 import { Heap } from '../../util/heap.ts'
@@ -672,7 +672,7 @@ export class Dispatcher {
     const isConnectionError =
       call.command !== undefined &&
       this.#backend.resetConnections !== undefined &&
-      (!(error instanceof BackendError) || error.code === 'UNAVAILABLE')
+      !isServerError(error)
     if (isConnectionError) {
       call.wasInterrupted = true
       const now = this.#timing.timeouts.now()
