@@ -88,7 +88,6 @@ export function connectWithTimeouts(limits: InternalLimits, ...args: ConnectArgu
 
 export function createBackendForUrl(
   url: string | undefined = getDefaultUrl(ALL_BACKENDS),
-  options: ConnectOptions = {},
 ): Backend {
-  return createBackendForTarget(ALL_BACKENDS, url, options)
+  return createBackendForTarget(ALL_BACKENDS, url, {})
 }

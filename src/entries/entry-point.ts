@@ -223,7 +223,8 @@ function createBackendByScheme(
     )
   const [kind] =
     Object.entries(SCHEMES_BY_KIND).find(([, schemes]) => schemes.includes(scheme ?? '')) ?? []
-  if (kind === undefined) throw unknownUrlError(entryPoint, url, scheme)
+  if (kind === undefined)
+    throw new BackendError('INVALID_CONFIG', describeUnknownUrl(entryPoint, url, scheme))
   throw new BackendError(
     'INVALID_CONFIG',
     `${getImportName(entryPoint)} got a URL that starts with ${scheme}:; import connect from 'holdfast/${kind}' or from 'holdfast'`,
@@ -260,36 +261,21 @@ function unknownTargetError(entryPoint: EntryPoint, target: unknown): ArgumentTy
   )
 }
 
-function unknownUrlError(
+function describeUnknownUrl(
   entryPoint: EntryPoint,
   url: string,
   scheme: string | undefined,
-): BackendError {
+): string {
   const kind = entryPoint[0]?.kind
   if (kind === undefined)
-    return new BackendError(
-      'INVALID_CONFIG',
-      "holdfast/store got a string; pass a Store. For a URL, import connect from 'holdfast'",
-    )
-  if (scheme === 'memory')
-    return new BackendError(
-      'INVALID_CONFIG',
-      'memory: takes nothing after the colon; write memory:',
-    )
+    return "holdfast/store got a string; pass a Store. For a URL, import connect from 'holdfast'"
+  if (scheme === 'memory') return 'memory: takes nothing after the colon; write memory:'
   if (/^[\w.-]+:\d+$|^[\w-]+(?:\.[\w-]+)+$|^localhost$/.test(url))
-    return new BackendError(
-      'INVALID_CONFIG',
-      `${url} has no protocol; write ${kind}:${kind === 'file' ? '' : '//'}${url}, for example`,
-    )
-  if (/^https:\/\/[^/]+\.upstash\.io\b/.test(url))
-    return new BackendError('INVALID_CONFIG', UPSTASH_ADVICE)
-  if (scheme === 'jdbc')
-    return new BackendError('INVALID_CONFIG', 'the URL starts with jdbc:; remove that prefix')
+    return `${url} has no protocol; write ${kind}:${kind === 'file' ? '' : '//'}${url}, for example`
+  if (/^https:\/\/[^/]+\.upstash\.io\b/.test(url)) return UPSTASH_ADVICE
+  if (scheme === 'jdbc') return 'the URL starts with jdbc:; remove that prefix'
   const knownSchemes = ['memory', ...entryPoint.flatMap((each) => getSchemes(each.kind))]
   const problem = scheme === undefined ? 'this is not a URL' : `unknown scheme ${scheme}:`
   const schemeList = `; expected one of: ${knownSchemes.map((each) => `${each}:`).join(', ')}`
-  return new BackendError(
-    'INVALID_CONFIG',
-    `${problem}${didYouMean(scheme ?? '', knownSchemes) || schemeList}`,
-  )
+  return `${problem}${didYouMean(scheme ?? '', knownSchemes) || schemeList}`
 }
