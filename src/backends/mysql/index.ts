@@ -362,17 +362,12 @@ class MysqlStore implements PooledStore {
   }
 
   async #readUnexpiredNames(limit: number): Promise<string[]> {
-    const sql = toUnexpiredNamesSql(this.#table)
-    const rows = await this.#queryWithTableCreation<RowDataPacket[]>(sql, [limit])
+    const rows = await this.#queryRows(toUnexpiredNamesSql(this.#table), [limit])
     return rows.map((row) => String(row['name']))
   }
 
   async #readNamesFrom(start: string, limit: number): Promise<ScannedName[]> {
-    const sql = toNamesFromSql(this.#table)
-    const rows = await this.#queryWithTableCreation<RowDataPacket[]>(sql, [
-      Buffer.from(start),
-      limit,
-    ])
+    const rows = await this.#queryRows(toNamesFromSql(this.#table), [Buffer.from(start), limit])
     return rows.map((row) => ({
       name: String(row['name']),
       isExpired: Number(row['isExpired']) === 1,
@@ -386,7 +381,7 @@ class MysqlStore implements PooledStore {
   async checkWritable(): Promise<void> {
     // Each read updates the role.
     await this.#readRow('diagnose:')
-    if (this.#role.isReadOnly) throw this.#disconnectFromReadOnlyServer()
+    this.#assertWritable()
   }
 
   getPoolActivity(): PoolActivity {

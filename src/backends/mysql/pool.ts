@@ -114,11 +114,6 @@ export class ConnectionPool {
     })
   }
 
-  /** Whether statements are queued for a connection. */
-  get hasBacklog(): boolean {
-    return this.#queue.length > 0
-  }
-
   get runningStatements(): RunningStatement[] {
     return [...this.#running.values()]
   }
