@@ -12,7 +12,7 @@ import { diagnoseWithTrialLock } from '../shared/trial-lock.ts'
 import { realRuntime } from '../../runtime/runtime.ts'
 import type { EtcdClient } from './grpc/client.ts'
 import { MixedClustersError } from './grpc/cluster-id.ts'
-import { EtcdError, GRPC_STATUS, ROOT_ADVICE, STORE_FULL_ADVICE } from './grpc/errors.ts'
+import { ROOT_ADVICE, STORE_FULL_ADVICE, hasGrpcStatus } from './grpc/errors.ts'
 import type { KeyLayout } from './queue/keys.ts'
 import { getPrefixRange } from './queue/keys.ts'
 
@@ -67,7 +67,7 @@ export async function diagnose(
 export async function checkWritable(client: EtcdClient): Promise<void> {
   const status = await client.call('Status', {}).catch((error: unknown) => {
     // Some versions show the status only to root. The trial lock then finds an alarm.
-    if (error instanceof EtcdError && error.grpcCode === GRPC_STATUS.permissionDenied) return
+    if (hasGrpcStatus(error, 'permissionDenied')) return
     throw error
   })
   const [alarm] = status?.errors ?? []
@@ -91,7 +91,7 @@ async function checkCompaction(
       revision: oldRevision,
     })
   } catch (error) {
-    const isCompacted = error instanceof EtcdError && error.grpcCode === GRPC_STATUS.outOfRange
+    const isCompacted = hasGrpcStatus(error, 'outOfRange')
     // The trial lock reports any other error, such as a missing permission.
     return isCompacted ? [okDiagnostic('compaction', 'old revisions are compacted')] : []
   }
@@ -123,7 +123,7 @@ async function checkPrefixPermissions(
       })
     } catch (error) {
       // The trial lock reports any other error.
-      if (!(error instanceof EtcdError) || error.grpcCode !== GRPC_STATUS.permissionDenied) continue
+      if (!hasGrpcStatus(error, 'permissionDenied')) continue
       const advice = `etcdctl role grant-permission ROLE readwrite ${prefix} --prefix`
       diagnostics.push(
         errorDiagnostic(

@@ -29,7 +29,13 @@ import type {
 } from './connection.ts'
 import { openConnection } from './connection.ts'
 import { Endpoint } from './endpoint.ts'
-import { EtcdError, GRPC_STATUS, isAuthTokenRejected, isLeaderMissing } from './errors.ts'
+import {
+  EtcdError,
+  GRPC_STATUS,
+  hasGrpcStatus,
+  isAuthTokenRejected,
+  isLeaderMissing,
+} from './errors.ts'
 import { LeaderChangeMonitor } from './leader-change-monitor.ts'
 import { LoginMonitor } from './login-monitor.ts'
 import type { Method, RpcRequest, RpcResponse } from './rpc.ts'
@@ -100,8 +106,7 @@ export class EtcdClient {
     )
     // Start at a random endpoint, to spread clients across the members.
     this.#nextEndpointIndex = Math.floor(this.runtime.random() * options.endpoints.length)
-    const isUnavailable = (error: unknown): boolean =>
-      error instanceof EtcdError && error.grpcCode === GRPC_STATUS.unavailable
+    const isUnavailable = (error: unknown): boolean => hasGrpcStatus(error, 'unavailable')
     this.#connectionManager = new ConnectionManager(
       this.runtime,
       (onLost, closing, _onSlow, tracker) => this.#connect(onLost, closing, tracker),

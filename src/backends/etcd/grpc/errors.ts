@@ -26,10 +26,14 @@ export class EtcdError extends Error {
   override readonly name = 'EtcdError'
   readonly grpcCode: number
 
-  constructor(grpc: number, message: string, options?: ErrorOptions) {
-    super(message, options)
+  constructor(grpc: number, message: string) {
+    super(message)
     this.grpcCode = grpc
   }
+}
+
+export function hasGrpcStatus(error: unknown, status: keyof typeof GRPC_STATUS): boolean {
+  return error instanceof EtcdError && error.grpcCode === GRPC_STATUS[status]
 }
 
 /**

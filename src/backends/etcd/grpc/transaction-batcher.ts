@@ -8,7 +8,7 @@
  */
 import { nextTick } from '../../../runtime/next-tick.ts'
 import type { EtcdClient } from './client.ts'
-import { EtcdError, GRPC_STATUS, isTransient } from './errors.ts'
+import { hasGrpcStatus, isTransient } from './errors.ts'
 import type { Message, MessageInit } from './rpc.ts'
 
 /**
@@ -88,8 +88,7 @@ export class TransactionBatcher {
       // one separately.
       if (others.length > 0 && !isTransient(error))
         await Promise.all(batch.map((pending) => this.#sendBatch([pending])))
-      else if (error instanceof EtcdError && error.grpcCode === GRPC_STATUS.notFound)
-        first.resolve(undefined)
+      else if (hasGrpcStatus(error, 'notFound')) first.resolve(undefined)
       else for (const { reject } of batch) reject(error)
     }
   }

@@ -11,7 +11,7 @@ import type { LeaseInstant } from '../../../runtime/instant.ts'
 import { addMs, latest, msBetween } from '../../../runtime/instant.ts'
 import type { LeaseClock } from '../../../runtime/lease-clock.ts'
 import type { EtcdClient } from '../grpc/client.ts'
-import { EtcdError, GRPC_STATUS } from '../grpc/errors.ts'
+import { hasGrpcStatus } from '../grpc/errors.ts'
 import type { StoredRequest } from './records.ts'
 
 /** A pooled lease with less than this fraction of its TTL left is kept alive before reuse. */
@@ -192,7 +192,7 @@ export class EtcdLeases {
       lease.validUntil = latest(lease.validUntil, addMs(sentAt, ttl * 1000))
       return 'renewed'
     } catch (error) {
-      if (!(error instanceof EtcdError && error.grpcCode === GRPC_STATUS.canceled)) throw error
+      if (!hasGrpcStatus(error, 'canceled')) throw error
       this.#isBehindProxy = true
       return 'unsupported'
     }
