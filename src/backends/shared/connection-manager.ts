@@ -111,13 +111,6 @@ interface Race {
   readonly onDead?: () => void
 }
 
-/** The promise that requests await until a connection is open. */
-interface PendingOpen<Connection> {
-  readonly promise: Promise<OpenConnection<Connection>>
-  resolve(open: OpenConnection<Connection>): void
-  reject(error: unknown): void
-}
-
 export class ConnectionManager<Connection> {
   readonly #connect: ConnectionFactory<Connection>
   readonly #runtime: Pick<Runtime, 'monotonicMs' | 'after'>
@@ -130,8 +123,8 @@ export class ConnectionManager<Connection> {
   #firstHedgeTimer: Timer | undefined
   /** Whether a set-up has timed out since the last connection or reset. */
   #hasSetupTimedOut = false
-  /** Set while requests wait for a set-up. */
-  #pendingOpen: PendingOpen<Connection> | undefined
+  /** The promise that requests await until a connection is open. Set only while any do. */
+  #pendingOpen: PromiseWithResolvers<OpenConnection<Connection>> | undefined
   #hasRequestSucceeded = false
   #lastReplyAt = -Infinity
   /** Until this time, requests fail immediately with the last connection error. */
@@ -334,11 +327,8 @@ export class ConnectionManager<Connection> {
   #waitForOpen(): Promise<OpenConnection<Connection>> {
     if (this.#pendingOpen) return this.#pendingOpen.promise
     if (this.#runtime.monotonicMs() < this.#backoffUntil) return Promise.reject(this.#lastError)
-    let settlers!: Omit<PendingOpen<Connection>, 'promise'>
-    const promise = new Promise<OpenConnection<Connection>>((resolve, reject) => {
-      settlers = { resolve, reject }
-    })
-    this.#pendingOpen = { promise, ...settlers }
+    this.#pendingOpen = Promise.withResolvers()
+    const { promise } = this.#pendingOpen
     this.#firstHedgeTimer ??= this.#runtime.after(FIRST_HEDGE_DELAY_MS, () =>
       this.#startSetup({ isSpeculative: true }),
     )

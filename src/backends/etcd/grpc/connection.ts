@@ -153,8 +153,7 @@ class Http2Connection implements Connection {
 
   watch(listener: WatchListener, token?: string): WatchStream {
     let isEnded = false
-    let resolveEnded!: () => void
-    const ended = new Promise<void>((resolve) => (resolveEnded = resolve))
+    const { promise: ended, resolve: resolveEnded } = Promise.withResolvers<void>()
     const stream = this.#openStream('Watch', token, {
       message: (bytes) => {
         if (!isEnded) listener(decodeResponse('Watch', bytes))
