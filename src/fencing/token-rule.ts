@@ -13,6 +13,7 @@
  */
 import type { InternalLease, MultiLease } from '../core/lease/lease.ts'
 import type { Mode } from '../core/request/options.ts'
+import { compareByName } from '../util/compare-by-name.ts'
 import { checkName, checkType } from '../util/validate.ts'
 import { ArgumentRangeError, ArgumentTypeError } from '../errors.ts'
 import { describeValue } from '../util/format.ts'
@@ -79,7 +80,7 @@ export function listHolders(lease: Holder | MultiLease): readonly Holder[] {
   const { parts } = Object(lease) as Partial<InternalLease>
   // A holder from another process, such as a job's payload, may have its own field `parts`.
   if (!parts?.[0]?.heldLock) return [lease as Holder]
-  return parts.toSorted((a, b) => (a.name < b.name ? -1 : 1))
+  return parts.toSorted(compareByName)
 }
 
 /**

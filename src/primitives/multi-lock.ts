@@ -2,6 +2,7 @@
 import { msBetween } from '../runtime/instant.ts'
 import { DeadlineController, onAbort } from '../util/abort.ts'
 import { checkArguments } from '../util/check-arguments.ts'
+import { compareByName } from '../util/compare-by-name.ts'
 import type { Duration } from '../util/duration.ts'
 import type { LeaseLostError } from '../errors.ts'
 import { ArgumentTypeError } from '../errors.ts'
@@ -28,7 +29,7 @@ export async function acquireAll(
   const requests = [...new Set(names)].map((name) =>
     resolveOptions(name, EXCLUSIVE_LOCK_TYPE, options, scope.defaults),
   )
-  requests.sort((a, b) => (a.name < b.name ? -1 : 1))
+  requests.sort(compareByName)
   if (!traceChannel.hasSubscribers) return acquireSorted(scope, requests)
   return traceAcquisition(scope.client.log, requests, (trace) =>
     acquireSorted(

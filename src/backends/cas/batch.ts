@@ -7,6 +7,7 @@
 import { BackendError } from '../../errors.ts'
 import { nextTick } from '../../runtime/next-tick.ts'
 import type { Runtime, Timer } from '../../runtime/runtime.ts'
+import { compareByName } from '../../util/compare-by-name.ts'
 import { InterruptedBatchError } from './interrupted-batch-error.ts'
 import type { ReadResult, Store, WriteRequest } from './store.ts'
 
@@ -128,7 +129,7 @@ export class RequestBatcher {
       else rest.push(operation)
     }
     this.#queue = rest
-    return [...batch.values()].sort((a, b) => (a.name < b.name ? -1 : 1))
+    return [...batch.values()].sort(compareByName)
   }
 
   async #sendInSlot(batch: readonly QueuedOperation[], now: number): Promise<void> {

@@ -1,4 +1,5 @@
 /** `holdfast ls [PREFIX]`: prints the locks that have holders or waiters, and the jobs. */
+import { compareByName } from '../../util/compare-by-name.ts'
 import { stripControlChars, formatElapsed, formatLimits, formatPermits } from '../../util/format.ts'
 import type { Participant } from '../../core/request/owner-info.ts'
 import { describeOwner, isDetachedOwner, isForeignOwner } from '../../core/request/owner-info.ts'
@@ -71,7 +72,7 @@ export const ls: CliCommand = defineCommand({
           isEmpty && mayReadOthers ? await describePrefixedNames(locks, prefix, true) : undefined,
       }
     })
-    queues.sort((a, b) => compareStatuses(a.status, b.status) || (a.name < b.name ? -1 : 1))
+    queues.sort((a, b) => compareStatuses(a.status, b.status) || compareByName(a, b))
     if (caveat) logInfo(caveat)
     const subject = prefix ? `no lock with the prefix "${stripControlChars(prefix)}"` : 'nothing'
     const finding = caveat ? `holdfast's clients hold ${subject}` : `${subject} is held`
@@ -102,7 +103,7 @@ async function listJobs(
     if (queues.every((queue) => queue.error === undefined)) throw error
     logInfo(`some jobs are not listed: ${stripControlChars(getErrorMessage(error))}`)
   }
-  return jobs.sort((a, b) => (a.name < b.name ? -1 : 1))
+  return jobs.sort(compareByName)
 }
 
 /** Formats the table of `holdfast ls`, and explains each status that needs attention once. */
