@@ -8,6 +8,7 @@ import {
   checkName,
   checkOptionalBoolean,
   checkOptionalString,
+  isObject,
   parseFiniteDuration,
 } from '../util/validate.ts'
 import { overrideDefaults } from '../core/request/options.ts'
@@ -257,7 +258,7 @@ export function createLog({ logger, runtime = realRuntime }: ConnectOptions): Lo
  * select the default target.
  */
 export function isConnectOptions(value: unknown): value is ConnectOptions {
-  if (typeof value !== 'object' || value === null) return false
+  if (!isObject(value)) return false
   // Recognize a plain object by the length of its prototype chain. Comparing with
   // `Object.prototype` would fail for an object from another realm, as in Jest.
   const prototype: unknown = Object.getPrototypeOf(value)

@@ -25,6 +25,7 @@ import { checkArguments } from '../util/check-arguments.ts'
 import { isDeployed, isProduction } from '../util/deployment.ts'
 import { describeValue, didYouMean } from '../util/format.ts'
 import type { Log } from '../util/log.ts'
+import { isObject } from '../util/validate.ts'
 import { countOpenClient } from './open-clients.ts'
 import { withWorkerdDefaults } from './workerd-options.ts'
 
@@ -184,7 +185,7 @@ export function createBackendForTarget(
   if (typeof target === 'string') return createBackendByScheme(entryPoint, target, settings)
   if (isBackend(target)) return target
   // Accept functions as well as objects, because a postgres.js client is a function.
-  if ((typeof target === 'object' && target !== null) || typeof target === 'function') {
+  if (isObject(target) || typeof target === 'function') {
     rejectUnsupportedClient(target)
     for (const definition of entryPoint) {
       const backend = definition.fromClient?.(target, settings)

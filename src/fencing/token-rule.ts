@@ -14,7 +14,7 @@
 import type { InternalLease, MultiLease } from '../core/lease/lease.ts'
 import type { Mode } from '../core/request/options.ts'
 import { compareByName } from '../util/compare-by-name.ts'
-import { checkName, checkType } from '../util/validate.ts'
+import { checkName, checkType, isObject } from '../util/validate.ts'
 import { ArgumentRangeError, ArgumentTypeError } from '../errors.ts'
 import { describeValue } from '../util/format.ts'
 
@@ -89,7 +89,7 @@ export function listHolders(lease: Holder | MultiLease): readonly Holder[] {
  * @throws `TypeError` or `RangeError` if it is invalid or belongs to a semaphore.
  */
 export function validateHolder(holder: Holder): ValidatedHolder {
-  if (typeof holder !== 'object' || holder === null)
+  if (!isObject(holder))
     throw new ArgumentTypeError(
       `the holder is ${describeValue(holder)}; pass a lease, or { prefix, name, fencingToken }`,
     )

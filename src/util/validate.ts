@@ -25,6 +25,10 @@ export function checkOptionsObject(options: unknown): asserts options is object 
     throw new ArgumentTypeError('options are an AbortSignal; pass an object, such as { signal }')
 }
 
+export function isObject(value: unknown): value is object {
+  return typeof value === 'object' && value !== null
+}
+
 interface TypesByName {
   string: string
   bigint: bigint

@@ -11,6 +11,7 @@ import {
   splitServerUrl,
 } from '../shared/parse-url.ts'
 import { decodeUrlPart, createUrlErrorFactory } from '../shared/url-error.ts'
+import { isObject } from '../../util/validate.ts'
 
 /** A mysql2 pool, with either the callback or the promise API. */
 export interface MysqlPool {
@@ -166,7 +167,7 @@ function parseDriverTlsOptions(value: string, invalid: (reason: string) => Error
   } catch {
     // Reported below. The parser's own message could quote a private key.
   }
-  if (typeof options !== 'object' || options === null)
+  if (!isObject(options))
     throw invalid(
       'ssl must be true, required (the certificate is not checked), false, or options in JSON',
     )

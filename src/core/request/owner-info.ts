@@ -1,6 +1,7 @@
 /** Encodes, decodes and formats the metadata that describes the owner of a request. */
 import type { BackendPolicy } from '../../contract.ts'
 import { MAX_LABEL_LENGTH, stripControlChars, formatElapsed } from '../../util/format.ts'
+import { isObject } from '../../util/validate.ts'
 import type { Runtime } from '../../runtime/runtime.ts'
 import type { LockType, ResolvedOptions } from './options.ts'
 
@@ -219,7 +220,7 @@ function parseMetadata(metadata: string): Partial<OwnerMetadata> & { traceparent
     // A reviver makes the parser ten times slower, so it is used only if the key may occur.
     const mayHaveKey = /toString|\\u/.test(metadata)
     const value: unknown = JSON.parse(metadata, mayHaveKey ? omitToString : undefined)
-    return typeof value === 'object' && value !== null && !mayBeTooDeep(metadata) ? value : {}
+    return isObject(value) && !mayBeTooDeep(metadata) ? value : {}
   } catch {
     // Metadata that is not JSON is shown as a label.
     return { label: metadata }

@@ -1,6 +1,7 @@
 import { callbackify } from 'node:util'
 import { ArgumentTypeError } from '../../errors.ts'
 import { realRuntime } from '../../runtime/runtime.ts'
+import { isObject } from '../../util/validate.ts'
 import { isInFailedTransaction, isMysqlRollback, isReadOnlyError } from './sql-state.ts'
 
 /** The methods of `pg` and `mysql2` connections whose first argument is a statement. */
@@ -212,10 +213,6 @@ function isViewOf(tx: object, value: unknown): value is object {
   if (!isObject(value) || 'then' in value) return false
   const parts = new Set([tx, ...Object.values(tx).filter(isObject)])
   return value === tx || Object.values(value).some((each) => parts.has(each))
-}
-
-function isObject(value: unknown): value is object {
-  return typeof value === 'object' && value !== null
 }
 
 /** Goes by the name, because Jest and `pg`'s option `Promise` bring other classes. */
