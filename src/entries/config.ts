@@ -185,17 +185,12 @@ const CONNECT_OPTION_NAMES: ReadonlySet<string> = new Set([
   'plainKeys',
 ])
 
-interface EntryPointSettings {
-  readonly localBackendWarning?: LocalBackendWarning
-  readonly onClosed?: () => void
-}
-
 /** Creates the client for a backend. */
 export function createLocks(
   backend: Backend,
   options: ConnectOptions,
   limits: InternalLimits = {},
-  { localBackendWarning, onClosed }: EntryPointSettings = {},
+  localBackendWarning?: LocalBackendWarning,
 ): Locks {
   const { prefix = '', ttl, wait, margin, maxHold, label, runtime = realRuntime } = options
   const {
@@ -236,7 +231,6 @@ export function createLocks(
   const hooks = { watchSlowAcquire, watchReleaseRequests }
   // An application may create its client during the first request that needs one.
   const client = runInBackground(() => createClient(backend, runtime, clientLimits, hooks, log))
-  client.shutdown.afterClose(async () => onClosed?.())
   // All listeners of a signal share the first one's async context, so it must not suppress traces.
   if (handleSignals)
     client.shutdown.afterClose(

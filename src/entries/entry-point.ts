@@ -19,6 +19,7 @@ import type { Backend } from '../contract.ts'
 import { REQUEST_TIMEOUT_MS } from '../contract.ts'
 import { ArgumentTypeError, BackendError } from '../errors.ts'
 import type { LocalBackendWarning, Locks } from '../locks.ts'
+import { getDependencies } from '../locks.ts'
 import { isWorkerd } from '../runtime/is-workerd.ts'
 import { realRuntime } from '../runtime/runtime.ts'
 import { checkArguments } from '../util/check-arguments.ts'
@@ -90,14 +91,12 @@ export function connectWith(
   if (redisOption && (!/^(?:redis|none)$/.test(backend.kind) || backend === target))
     throw new ArgumentTypeError(`the option ${redisOption} is only for redis:`)
   if (isUrlUnset) realRuntime.after(0, () => warnIfUrlSetAfterConnect(log))
-  let countClosed: (() => void) | undefined
-  const locks = createLocks(backend, options, limits, {
-    localBackendWarning: fallback === 'refuse' ? 'never' : fallback,
-    onClosed: () => countClosed?.(),
-  })
+  const locks = createLocks(backend, options, limits, fallback === 'refuse' ? 'never' : fallback)
   const source = unwrapTarget(target) as string | object
-  if (opensConnections(source, backend))
-    countClosed = countOpenClient(source, backend.kind, options.prefix, log, connectWith)
+  if (opensConnections(source, backend)) {
+    const countClosed = countOpenClient(source, backend.kind, options.prefix, log, connectWith)
+    getDependencies(locks).client.shutdown.afterClose(async () => countClosed())
+  }
   return locks
 }
 
