@@ -325,12 +325,7 @@ export class RedisGuard {
     ...args: readonly RedisValue[]
   ): Promise<Reply> {
     checkNonEmptyString(command, 'a command')
-    return (await this.#runGuardedScript(
-      COMMAND_SCRIPT,
-      holder,
-      [key],
-      [command, ...args],
-    )) as Reply
+    return this.#runGuardedScript<Reply>(COMMAND_SCRIPT, holder, [key], [command, ...args])
   }
 
   /**
@@ -368,21 +363,16 @@ export class RedisGuard {
     const script = createGuardedScript(lua)
     return async (holder, input = {}) => {
       checkOptionNames(input, SCRIPT_INPUT_FIELDS)
-      return (await this.#runGuardedScript(
-        script,
-        holder,
-        input.keys ?? [],
-        input.args ?? [],
-      )) as Reply
+      return this.#runGuardedScript<Reply>(script, holder, input.keys ?? [], input.args ?? [])
     }
   }
 
-  async #runGuardedScript(
+  async #runGuardedScript<Reply>(
     script: Script,
     holder: Holder | MultiLease,
     keys: readonly string[],
     args: readonly RedisValue[],
-  ): Promise<unknown> {
+  ): Promise<Reply> {
     const holders = listHolders(holder).map(validateHolder)
     if (!Array.isArray(keys) || !Array.isArray(args))
       throw new ArgumentTypeError('keys and args must be arrays')
@@ -396,7 +386,7 @@ export class RedisGuard {
     const tokenKeys = holders.map(({ fullName }) => getFencingTokenKey(fullName))
     const outage = getOutage(this.#client)
     try {
-      return await this.#runScript(script, [...keys, ...tokenKeys], scriptArgs)
+      return (await this.#runScript(script, [...keys, ...tokenKeys], scriptArgs)) as Reply
     } catch (error) {
       if (outage && isUnsent(this.#client, outage, error)) throw createOutageError(holders, error)
       throw toGuardError(error, holders)
