@@ -1,7 +1,9 @@
-/** Prints `holdfast:slow-acquire` events, with force-release hints for unresponsive holders. */
+/** Reports a slow acquisition, with force-release hints for unresponsive holders, and its end. */
+import type { Lease } from '../core/lease/lease.ts'
 import { subscribe } from '../telemetry/subscribe.ts'
+import { formatDuration, stripControlChars } from '../util/format.ts'
 import { formatForceReleaseHints } from './format-lock.ts'
-import { endProgressLine, isInteractive, logInfo, updateProgressLine } from './output.ts'
+import { endProgressLine, isInteractive, logDebug, logInfo, updateProgressLine } from './output.ts'
 import { hasTokenOf } from './token.ts'
 
 /** Without a terminal, the progress message is repeated this often even if nothing has changed. */
@@ -49,4 +51,16 @@ export function startWaitProgressReporter(
     unsubscribe()
     endProgressLine()
   }
+}
+
+type Acquired = Pick<Lease, 'name' | 'fencingToken' | 'mode' | 'waitedMs' | 'remainingMs'>
+
+/** Reports the end of the wait, with `--verbose` or `--json`. */
+export function logAcquired(lease: Acquired, suffix = ''): void {
+  const { name, mode, waitedMs, remainingMs: ttlMs } = lease
+  const fencingToken = String(lease.fencingToken)
+  logDebug(
+    `acquired "${stripControlChars(name)}" after ${formatDuration(waitedMs)}, fencing token ${fencingToken}${suffix}`,
+    { type: 'lock.acquired', name, fencingToken, mode, waitedMs, ttlMs },
+  )
 }

@@ -2,17 +2,17 @@
 import type { Locks } from '../../locks.ts'
 import type { DetachedLease } from '../../primitives/detached-lease.ts'
 import { isLockBusyError } from '../../util/error-info.ts'
-import { formatDuration, stripControlChars } from '../../util/format.ts'
+import { stripControlChars } from '../../util/format.ts'
 import type { CliCommand } from '../args.ts'
 import { COMMON_OPTIONS, DURATION_HELP, defineCommand } from '../args.ts'
 import { EXIT_CODE, ExitError, usageError } from '../exit.ts'
 import { closeClient, openClient, warnIfDefaultBackend } from '../open-client.ts'
-import { logDebug, logInfo, printResult, setLogBlocking } from '../output.ts'
+import { logInfo, printResult, setLogBlocking } from '../output.ts'
 import { SignalHandler } from '../supervisor/signals.ts'
 import { QUIET_HELP_TEXT, TASK_OPTIONS } from '../supervisor/task.ts'
 import { checkNameIsNotToken } from '../token.ts'
 import { WAIT_OPTIONS, createConflictError, parseWaitPolicy } from '../wait-options.ts'
-import { startWaitProgressReporter } from '../wait-progress.ts'
+import { logAcquired, startWaitProgressReporter } from '../wait-progress.ts'
 import { pollForSignals } from '../../runtime/next-tick.ts'
 
 export const acquire: CliCommand = defineCommand({
@@ -65,7 +65,15 @@ export const acquire: CliCommand = defineCommand({
       const lease = await locks
         .acquire(name, { detached: true, ttl: `${ttl}ms`, label, signal, wait: waitMs })
         .finally(stopProgress)
-      logAcquired(lease, Math.round(performance.now() - startedAt))
+      const waitedMs = Math.round(performance.now() - startedAt)
+      const remainingMs = lease.expiresAt.getTime() - Date.now()
+      logAcquired({
+        name,
+        fencingToken: lease.fencingToken,
+        mode: 'exclusive',
+        waitedMs,
+        remainingMs,
+      })
       await printTokenOrRelease(locks, lease, signal)
       return { code: 0 }
     } catch (error) {
@@ -77,20 +85,6 @@ export const acquire: CliCommand = defineCommand({
     }
   },
 })
-
-function logAcquired({ name, fencingToken, expiresAt }: DetachedLease, waitedMs: number): void {
-  logDebug(
-    `acquired "${stripControlChars(name)}" after ${formatDuration(waitedMs)}, fencing token ${fencingToken}`,
-    {
-      type: 'lock.acquired',
-      name,
-      fencingToken: String(fencingToken),
-      mode: 'exclusive',
-      waitedMs,
-      ttlMs: expiresAt.getTime() - Date.now(),
-    },
-  )
-}
 
 /**
  * Hands the lease over to the caller. If that fails, releases it, because a lease whose token is

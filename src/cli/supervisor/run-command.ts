@@ -13,7 +13,7 @@ import type { ExitStatus } from '../exit.ts'
 import { EXIT_CODE, ExitError, getExitCode } from '../exit.ts'
 import type { CliEvent } from '../output.ts'
 import { flushLog, logDebug, logInfo, logUnlessQuiet, setLogBlocking } from '../output.ts'
-import { startWaitProgressReporter } from '../wait-progress.ts'
+import { logAcquired, startWaitProgressReporter } from '../wait-progress.ts'
 import { subscribe } from '../../telemetry/subscribe.ts'
 import { ChildCommand } from './child.ts'
 import type { KillDeadline } from './kill-timer.ts'
@@ -72,19 +72,7 @@ export async function runUnderLock(
     // The exit code and its message report a loss.
     lease.setLossReporter(undefined)
     claim = grant.claim
-    const { fencingToken, mode, waitedMs, remainingMs } = lease
-    const event = {
-      type: 'lock.acquired',
-      name: lockName,
-      fencingToken: String(fencingToken),
-      mode,
-      waitedMs,
-      ttlMs: remainingMs,
-    }
-    logDebug(
-      `acquired "${stripControlChars(lockName)}" after ${formatDuration(waitedMs)}, fencing token ${fencingToken}, supervisor pid ${process.pid}`,
-      event,
-    )
+    logAcquired(lease, `, supervisor pid ${process.pid}`)
     await flushLog(LOG_FLUSH_MS)
     await waitOutRecentPause()
     return await superviseCommand(task, lease, claim, watchdog)
