@@ -130,11 +130,8 @@ export function parseOptions<O extends OptionSpecs>(
     if (!getErrorCode(error)?.startsWith('ERR_PARSE_ARGS')) throw error
     // Keep only the first sentence of Node's `parseArgs` error. The rest suggests putting the
     // argument after `--`, which in holdfast starts the child command.
-    const message = redactSecrets(
-      getErrorMessage(error)
-        .split(/\.(?:\s|$)/, 1)
-        .join(),
-    )
+    const [firstSentence = ''] = getErrorMessage(error).split(/\.(?:\s|$)/, 1)
+    const message = redactSecrets(firstSentence)
     const unknownFlag = /^Unknown option '(--[^'=]+)/.exec(message)?.[1] ?? ''
     throw usageError(`${message}${didYouMean(unknownFlag, names.map(formatFlag))}`)
   }

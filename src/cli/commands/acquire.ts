@@ -1,6 +1,7 @@
 /** `holdfast acquire NAME`: acquires a detached lease, and prints its token. */
 import type { Locks } from '../../locks.ts'
 import type { DetachedLease } from '../../primitives/detached-lease.ts'
+import { pollForSignals } from '../../runtime/next-tick.ts'
 import { isLockBusyError } from '../../util/error-info.ts'
 import { stripControlChars } from '../../util/format.ts'
 import type { CliCommand } from '../args.ts'
@@ -13,7 +14,6 @@ import { QUIET_HELP_TEXT, TASK_OPTIONS } from '../supervisor/task.ts'
 import { checkNameIsNotToken } from '../token.ts'
 import { WAIT_OPTIONS, createConflictError, parseWaitPolicy } from '../wait-options.ts'
 import { logAcquired, startWaitProgressReporter } from '../wait-progress.ts'
-import { pollForSignals } from '../../runtime/next-tick.ts'
 
 export const acquire: CliCommand = defineCommand({
   positional: 'NAME',
