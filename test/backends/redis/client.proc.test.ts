@@ -8,7 +8,7 @@ import { setTimeout as sleep } from 'node:timers/promises'
 import { Cluster, Redis } from 'ioredis'
 import { Cluster as Cluster5, Redis as Redis5 } from 'ioredis5'
 import { RESP_TYPES, createClient, createClientPool, createCluster } from 'redis'
-import { expect, onTestFinished, test } from 'vitest'
+import { expect, onTestFinished, test, vi } from 'vitest'
 import type { RedisLike } from '../../../src/backends/redis/index.ts'
 import { redis } from '../../../src/backends/redis/index.ts'
 import type { Backend, WaitingResult } from '../../../src/contract.ts'
@@ -225,6 +225,27 @@ test("a client's idle timeout does not close holdfast's connection", async () =>
     .toEqual([{ type: 'resync' }, { type: 'request-changed', name: 'lock:idle', fencingToken }])
   for (const closable of [locks, backend]) await closable.close()
 })
+
+test.each(['one server', 'a cluster'])(
+  "node-redis starts no timer for a lock on %s, and still does for the application's commands",
+  async (kind) => {
+    const createClusterClient = async () => {
+      const url = closeAfterTest(await startSingleNodeCluster()).url.replace('+cluster', '')
+      const cluster = createCluster({ rootNodes: [{ url }] }).on('error', () => {})
+      onTestFinished(() => cluster.destroy())
+      return cluster.connect()
+    }
+    const client = await (kind === 'a cluster' ? createClusterClient() : createNodeRedis())
+    const locks = closeAfterTest(connect(client))
+    await locks.run('warm-up', () => {})
+    const startTimer = vi.spyOn(AbortSignal, 'timeout')
+    onTestFinished(() => startTimer.mockRestore())
+    await locks.run('x', () => {})
+    expect(startTimer).not.toHaveBeenCalled()
+    await client.get('x')
+    expect(startTimer).toHaveBeenCalledOnce()
+  },
+)
 
 test('a pool, which cannot subscribe, and an object that is not a client are rejected', () => {
   expect(() => redis(createClientPool({ url: server.url }) as never)).toThrow('createClient()')

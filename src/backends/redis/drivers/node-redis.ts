@@ -302,7 +302,8 @@ async function openNodeRedis(
   }
   const overrides = {
     keyPrefix: '',
-    commandOptions: {},
+    // By default, node-redis 6 starts a timer for each command. holdfast has its own timeouts.
+    commandOptions: { timeout: undefined },
     legacyMode: false,
     ...extraOptions,
     socket,
