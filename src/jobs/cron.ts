@@ -9,6 +9,10 @@ import { checkType, parseFiniteDuration } from '../util/validate.ts'
 /** Enough to list every second and minute. Each record of a job stores the expression. */
 const MAX_CRON_LENGTH = 512
 const EXPECTED_CRON = "a cron expression, such as '30 2 * * 1-5', '@daily' or '@every 35m'"
+/** The last second, minute, hour, day and month. */
+const FIELD_MAXIMUMS = [59, 59, 23, 31, 12]
+const QUESTION_MARK_ADVICE =
+  'replace ? with *, write weekdays as names (Quartz and AWS count from SUN = 1, holdfast from SUN = 0), and remove the year if there is one'
 const INTERVAL_PREFIX = /^\s*@every\b/i
 /** The resolution of a cron expression, and of the times that operators see. */
 const MIN_INTERVAL_MS = 1000
@@ -41,9 +45,11 @@ export interface ScheduleOptions {
 }
 
 /**
- * Applies the default time zone.
+ * Applies the default time zone to a user's schedule. Stored schedules skip these checks, so a job
+ * that another version has started is still listed.
  *
  * @throws `TypeError` if an interval has a time zone.
+ * @throws `RangeError` if the expression has a `?`.
  */
 export function resolveSchedule(options: ScheduleOptions): Schedule {
   const { cron, timeZone = 'UTC' } = options
@@ -51,6 +57,9 @@ export function resolveSchedule(options: ScheduleOptions): Schedule {
     throw new ArgumentTypeError(
       `timeZone does not apply to ${describeValue(cron)}, which counts from the Unix epoch; remove the time zone, or use a cron expression for a local time`,
     )
+  // Quartz and AWS require a `?`. croner would accept it, and misread their weekdays and years.
+  if (typeof cron === 'string' && cron.includes('?'))
+    throw new ArgumentRangeError(`cron is ${describeValue(cron)}; ${QUESTION_MARK_ADVICE}`)
   return { cron, timeZone }
 }
 
@@ -133,8 +142,13 @@ function parseCron(cron: unknown, timezone: string): Cron {
     // croner would take a string with a colon for a single date.
     if (cron.includes(':')) throw new Error('it is a time')
     if (cron.length > MAX_CRON_LENGTH) throw new Error('it is too long')
+    const pattern = expandSteps(cron)
     // With this rule, a change of summer time neither skips nor repeats a run of `30 2,14 * * *`.
-    const parsed = new Cron(cron, { timezone, mode: '5-or-6-parts', fixedTimeRule: 'no-wildcard' })
+    const parsed = new Cron(pattern, {
+      timezone,
+      mode: '5-or-6-parts',
+      fixedTimeRule: 'no-wildcard',
+    })
     if (!parsed.nextRun(new Date(0))) throw new Error('it never occurs')
     return parsed
   } catch (cause) {
@@ -144,6 +158,23 @@ function parseCron(cron: unknown, timezone: string): Cron {
     const message = `cron is ${describeValue(cron)} (${reason}); pass ${EXPECTED_CRON}`
     throw new ArgumentRangeError(message, { cause })
   }
+}
+
+/**
+ * Rewrites each step with a start as a range, such as `0/5` as `0-59/5`. croner refuses those that
+ * remain in the weekday field, where schedulers disagree on whether `1/2` includes Sunday (7).
+ *
+ * croner's `sloppyRanges` does not check the start, and blocks the event loop for over 10 s on
+ * `60/5`.
+ */
+function expandSteps(cron: string): string {
+  const fields = cron.trim().split(/\s+/)
+  // With five fields, there are no seconds.
+  const maximums = FIELD_MAXIMUMS.slice(6 - fields.length)
+  const expanded = maximums.map((maximum, index) =>
+    fields[index]!.replaceAll(/(?<=^|,)(\w+)\//g, `$1-${maximum}/`),
+  )
+  return [...expanded, ...fields.slice(expanded.length)].join(' ')
 }
 
 function checkTimeZone(timeZone: unknown): void {

@@ -1,6 +1,6 @@
 import fc from 'fast-check'
 import { expect, test } from 'vitest'
-import { createCalendar } from '../../src/jobs/cron.ts'
+import { createCalendar, resolveSchedule } from '../../src/jobs/cron.ts'
 import { SEED } from '../harness/helpers/settings.ts'
 
 const format = (at: number): string => new Date(at).toISOString().slice(0, 16)
@@ -15,6 +15,11 @@ function listOccurrences(cron: string, timeZone: string, from: string, count: nu
 
 test.for<[what: string, cron: string, timeZone: string, occurrences: string[]]>([
   ['a weekend', '30 2 * * 1-5', 'UTC', ['2026-01-02T02:30', '2026-01-05T02:30']],
+  ['a step with a start', '7/20 * * * *', 'UTC', ['2026-01-02T02:47', '2026-01-02T03:07']],
+  ['a step from the 2nd', '0 0 0 2/14 * *', 'UTC', ['2026-01-30T00:00', '2026-02-02T00:00']],
+  ['a step over all weekdays', '0 0/12 * * */2', 'UTC', ['2026-01-04T12:00', '2026-01-06T00:00']],
+  ['a step in a list', '0 0 1 2,JUN/6 *', 'UTC', ['2026-12-01T00:00', '2027-02-01T00:00']],
+  ['a step in a range', '0 0 * * MON-FRI/2', 'UTC', ['2026-01-02T00:00', '2026-01-05T00:00']],
   ['a leap day', '0 0 29 2 *', 'UTC', ['2024-02-29T00:00', '2028-02-29T00:00']],
   ['the end of a year', '@monthly', 'Asia/Kathmandu', ['2025-11-30T18:15', '2025-12-31T18:15']],
   [
@@ -63,6 +68,7 @@ test('every instant around a clock change is in one period, whichever instant is
     '0,30 0-3 * * *',
     '*/20 * * * *',
     '0 */6 * * *',
+    '7/20 2/12 * * *',
     '15 * * * * *',
     '30 23 * * *',
     '* 2 * * *',
@@ -91,6 +97,12 @@ test.for<[cron: unknown, message: string]>([
   ['61 * * * *', '61'],
   ['0 0 0 1 1 * 2030', 'five or six fields'],
   ['0 0 31 2 *', 'it never occurs'],
+  ['60/5 * * * *', 'larger'],
+  ['0 1,24/2 * * *', 'larger'],
+  ['0 0 * * 1/2', 'or range (min-max/step)'],
+  ['0 0 0 * * MON/2 ', 'or range (min-max/step)'],
+  ['0 0 * * 2,3/2,4', 'or range (min-max/step)'],
+  ['0 0 1-7 * +1/2', 'or range (min-max/step)'],
   ['2030-01-01T00:00:00', 'it is a time'],
   ['@reboot', 'cron is'],
   [`${'1,'.repeat(300)}1 * * * *`, 'it is too long'],
@@ -100,6 +112,18 @@ test.for<[cron: unknown, message: string]>([
   expect(create).toThrow(message)
   expect(create).toThrow(/such as '30 2 \* \* 1-5'/)
   expect(create).toThrow(expect.objectContaining({ code: 'INVALID_ARGUMENT' }))
+})
+
+test.for<[foreign: string, advised: string, occurrences: string[]]>([
+  ['0 12 * * ? *', '0 12 * * *', ['2026-01-01T12:00', '2026-01-02T12:00']],
+  ['0 0 9 ? * 2', '0 0 9 * * MON', ['2026-01-05T09:00', '2026-01-12T09:00']],
+  ['0 0 9 ? * 6#3 *', '0 0 9 * * FRI#3', ['2026-01-16T09:00', '2026-02-20T09:00']],
+  ['0 9 ? * 6L *', '0 9 * * FRIL', ['2026-01-30T09:00', '2026-02-27T09:00']],
+])('%j of AWS or Quartz is rejected, and the advice gives %j', ([cron, advised, occurrences]) => {
+  const resolve = () => resolveSchedule({ cron })
+  expect(resolve).toThrow(/replace \? with \*, write weekdays as names .* remove the year/)
+  expect(resolve).toThrow(expect.objectContaining({ code: 'INVALID_ARGUMENT' }))
+  expect(listOccurrences(advised, 'UTC', `${occurrences[0]}Z`, 2)).toEqual(occurrences)
 })
 
 test.for(['Europe/Atlantis', '', 2])(

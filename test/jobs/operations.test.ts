@@ -421,6 +421,24 @@ test.for([{ reason: 5 }, { reason: 'x'.repeat(1001) }, { operator: null }, { rea
 )
 
 describe('the status', () => {
+  test('lists a job that another version has started with a ? in its schedule', async () => {
+    const { createProcess, until, locks } = await createCluster()
+    const wrap = (backend: Backend): Backend =>
+      interceptCommands(backend, {
+        acquire(command, next) {
+          const metadata = command.request.metadata!.replace('30 2 * * *', '30 2 * * ?')
+          return next({ ...command, request: { ...command.request, metadata } })
+        },
+      })
+    createProcess({ wrap })
+      .locks.job('report', { cron: '30 2 * * *' }, () => {})
+      .start()
+    await until(1, '15:00:05')
+    expect(await Array.fromAsync(locks.admin.listJobs())).toMatchObject([
+      { name: 'report', schedule: '30 2 * * ? (UTC)', nextAt: new Date('2026-01-02T02:30Z') },
+    ])
+  })
+
   test('names the next retry, and then says that the job has given up', async () => {
     const { deploy, until, starts, inspect } = await createCluster()
     deploy({ work: fail, start: { backoff: '10m' } })

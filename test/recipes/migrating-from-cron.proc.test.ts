@@ -52,10 +52,24 @@ test('the job from @Cron() runs once each night, and not at the deploy', async (
   expect(runs).toEqual(AT_THREE_IN_BERLIN)
 })
 
-test('a day of the month and a weekday must both match only with a plus sign', async () => {
-  const firstMonday = /`([^`]+)` is the first Monday/.exec(readPage(PAGE))![1]!
+test('the expression from AWS is refused, and its replacement runs on Mondays', async () => {
+  const [, foreign, cron] = /`([^`]+)` becomes `([^`]+)`/.exec(readPage(PAGE))!
   const record = (cron: string): Promise<string[]> =>
-    recordRuns(3, (locks, download) => locks.job('prices', { cron }, download).start())
-  expect(await record(firstMonday)).toEqual(['2027-01-04T03:00'])
-  expect(await record(firstMonday.replace('+', ''))).toHaveLength(3)
+    recordRuns(4, (locks, download) => locks.job('prices', { cron }, download).start())
+  expect(await record(cron!)).toEqual(['2027-01-04T09:00'])
+  await expect(record(foreign!)).rejects.toThrow('replace ? with *')
+})
+
+test.for<[need: string, runs: string[]]>([
+  ['a job that only runs on demand', ['2027-01-01T12:00', '2027-01-01T12:00']],
+  ['a delayed first run', ['2027-01-02T00:00']],
+  ['a job that is switched off', []],
+])('the code for %s skips the occurrence right after the deploy', async ([need, expected]) => {
+  const code = new RegExp(`${need} \\| \`([^\`]+)\``).exec(readPage(PAGE))![1]!
+  const runs = await recordRuns(0.75, (locks, work) => {
+    // It is due 10 s after the deploy, and 10 s after midnight.
+    const job = locks.job('prices', { cron: '10 0 0/12 * * *' }, work)
+    return runModule(code, { locks, job, work, isEnabled: false })
+  })
+  expect(runs).toEqual(expected)
 })
