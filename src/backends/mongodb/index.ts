@@ -164,8 +164,8 @@ export async function createMongoBackendFromClient(mongo: MongoLike, log?: Log):
   const appClient = isMongoose ? source.getClient() : source
   if (!appClient)
     throw new BackendError(
-      'INVALID_CONFIG',
-      'mongodb: not connected; call mongoose.connect() first',
+      'UNAVAILABLE',
+      'mongodb: this Mongoose connection is not open yet; call mongoose.connect(), or pass the connection that your application opens',
     )
   assertDriverVersion(appClient)
   // Mongoose keeps its option `dbName` from the client, whose own database may be another one.

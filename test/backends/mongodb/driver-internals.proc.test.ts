@@ -3,11 +3,12 @@
 import { once } from 'node:events'
 import type { MongoClientOptions } from 'mongodb'
 import { MongoClient } from 'mongodb'
-import { afterAll, beforeAll, describe, expect, test } from 'vitest'
+import { afterAll, beforeAll, describe, expect, test, vi } from 'vitest'
 import type { MongodbInternals } from '../../../src/backends/mongodb/driver-internals.ts'
 import { copyClient, getTopology } from '../../../src/backends/mongodb/driver-internals.ts'
 import { connect } from '../../harness/connect.ts'
 import { closeAfterTest } from '../../harness/helpers/cleanup.ts'
+import { until } from '../../harness/helpers/until.ts'
 import { DatabaseServer, SINGLE_MONGODB } from '../../harness/servers/database.ts'
 
 let server: DatabaseServer
@@ -73,6 +74,19 @@ describe.skipIf(DatabaseServer.isMissing(SINGLE_MONGODB))('mongodb', () => {
     Object.assign(connection, { name: 'orders' })
     await locks.acquire('late')
     expect(await tryLock(url.replace('shop', 'orders'), 'late')).toBeUndefined()
+  })
+
+  test('a candidate waits for a connection of Mongoose that is not open yet', async () => {
+    const getClient = vi.fn<() => MongoClient | undefined>()
+    const connection = { name: undefined, startSession() {}, getClient }
+    const election = closeAfterTest(connect(connection, { ttl: '1h' })).election('poller')
+    const onStartedLeading = vi.fn<() => void>()
+    const { done } = election.campaign({ onStartedLeading })
+    await expect.poll(() => getClient).toHaveBeenCalled()
+    getClient.mockReturnValue(new MongoClient(url))
+    Object.assign(connection, { name: 'shop' })
+    await Promise.race([done, until(() => onStartedLeading.mock.calls.length > 0, 'a term')])
+    expect(onStartedLeading).toHaveBeenCalledOnce()
   })
 
   test('the copy of a client is created for a host that cannot exist', async () => {
