@@ -58,8 +58,8 @@ describe.skipIf(isMissing).concurrent('kubernetes', () => {
     test.skipIf(!hasMountNamespaces)(
       'the documented Role and examples work, and a holder survives the rotation of its token',
       async (context) => {
-        const account = await applyDocumentedManifests()
-        const { namespace } = account
+        const namespace = await server.createNamespace()
+        const account = await applyDocumentedManifests({ pod: namespace, locks: namespace })
         const secrets = `/api/v1/namespaces/${namespace}/secrets`
         await server.admin('POST', secrets, { metadata: { name: 'first' } })
         const token = await server.createToken(account, 'first')
@@ -488,15 +488,7 @@ describe.skipIf(isMissing).concurrent('kubernetes', () => {
     })
 
     test("uses the kubeconfig's proxy, and runs its credential plugin once", async (context) => {
-      const proxy = createServer().on('connect', (_, client) => {
-        const upstream = connectTcp(server.port, '127.0.0.1')
-        client.write('HTTP/1.1 200 OK\r\n\r\n')
-        client
-          .on('error', () => {})
-          .pipe(upstream.on('error', () => {}))
-          .pipe(client)
-      })
-      const proxyUrl = await listen(context, proxy)
+      const proxyUrl = await startTunnel(context)
       const log = join(createDirectory(context), 'runs')
       const credential = JSON.stringify({ status: { token: shared.token } })
       const exec = { command: 'sh', args: ['-c', `echo run >> ${log}; echo '${credential}'`] }
@@ -572,6 +564,31 @@ describe.skipIf(isMissing)('kubernetes, one test at a time', () => {
     expect(await listNames(shared)).toContain('lock:by-context')
     expect(await listNames({ namespace })).toContain('lock:by-url')
   })
+
+  test('the documented manifest lets a pod lock in another namespace', async (context) => {
+    const [pod, locks] = await Promise.all([server.createNamespace(), server.createNamespace()])
+    const account = await applyDocumentedManifests({ pod, locks })
+    vi.stubEnv('KUBECONFIG', server.writeKubeconfig(account))
+    context.onTestFinished(() => void vi.unstubAllEnvs())
+    await open(context, `kubernetes://${locks}`).run('a', () => {})
+    expect(await listNames({ namespace: locks })).toContain('lock:a')
+  })
+
+  test.for(['directly', 'through a proxy'])(
+    'only the kubeconfig can turn off the verification of a server that is reached %s',
+    async (route, context) => {
+      vi.stubEnv('NODE_TLS_REJECT_UNAUTHORIZED', '0')
+      context.onTestFinished(() => void vi.unstubAllEnvs())
+      const proxyUrl = route === 'directly' ? undefined : await startTunnel(context)
+      const lock = (skipTLSVerify: boolean) => {
+        const config = loadConfig(shared)
+        Object.assign(config.clusters[0]!, { caFile: undefined, proxyUrl, skipTLSVerify })
+        return open(context, config).run('unverified', () => 'ran')
+      }
+      await expect(lock(false)).rejects.toThrow('correct the certificate-authority')
+      expect(await lock(true)).toBe('ran')
+    },
+  )
 
   test('a holder, a waiter and the cleanup continue after a restart of the API server', async (context) => {
     const account = await server.createAccount()
@@ -715,18 +732,38 @@ async function grantAllVerbs(account: KubernetesAccount, missingVerb: string): P
   await waitUntil(() => server.isAllowed(account, missingVerb))
 }
 
-async function applyDocumentedManifests(): Promise<KubernetesAccount> {
-  const namespace = await server.createNamespace()
+/** Fills in the namespaces as the manifest's comments say, and returns the pod's account. */
+async function applyDocumentedManifests(
+  namespaces: Readonly<Record<'pod' | 'locks', string>>,
+): Promise<KubernetesAccount> {
   const { code } = DOCUMENTED_BLOCKS.find(({ language }) => language === 'yaml')!
-  for (const manifest of driver.loadAllYaml(code) as { apiVersion: string; kind: string }[]) {
-    const group = manifest.apiVersion === 'v1' ? '/api/v1' : `/apis/${manifest.apiVersion}`
-    const path = `${group}/namespaces/${namespace}/${manifest.kind.toLowerCase()}s`
+  const yaml = code.replaceAll(
+    /\S+ # of the (pod|locks)$/gm,
+    (_, owner: 'pod' | 'locks') => namespaces[owner],
+  )
+  for (const manifest of driver.loadAllYaml(yaml) as Client.KubernetesObject[]) {
+    const { apiVersion, kind = '', metadata } = manifest
+    const group = apiVersion === 'v1' ? '/api/v1' : `/apis/${apiVersion}`
+    const path = `${group}/namespaces/${metadata?.namespace}/${kind.toLowerCase()}s`
     await server.admin('POST', `${path}?fieldValidation=Strict`, manifest)
   }
-  const name = 'shop'
-  const account = { namespace, name, token: await server.createToken({ namespace, name }) }
-  await waitUntil(() => server.isAllowed(account, 'get'))
+  const identity = { namespace: namespaces.pod, name: 'shop' }
+  const account = { ...identity, token: await server.createToken(identity) }
+  await waitUntil(() => server.isAllowed({ ...account, namespace: namespaces.locks }, 'get'))
   return account
+}
+
+/** Starts a proxy that tunnels each connection to the API server, and returns its URL. */
+function startTunnel(context: TestContext): Promise<string> {
+  const proxy = createServer().on('connect', (_, client) => {
+    const upstream = connectTcp(server.port, '127.0.0.1')
+    client.write('HTTP/1.1 200 OK\r\n\r\n')
+    client
+      .on('error', () => {})
+      .pipe(upstream.on('error', () => {}))
+      .pipe(client)
+  })
+  return listen(context, proxy)
 }
 
 function createDirectory(context: TestContext): string {

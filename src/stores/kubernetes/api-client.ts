@@ -195,6 +195,8 @@ export class ApiClient {
           callback(...result)
         })
       },
+      // Explicit, because NODE_TLS_REJECT_UNAUTHORIZED=0 changes the default.
+      rejectUnauthorized: true,
       ...options,
       // A watch must not occupy a connection of the pool.
       ...(isDirectTls && { agent: isWatch || needsNewConnection ? false : this.#agent }),

@@ -19,8 +19,8 @@ export type { KubeConfigLike } from './kubeconfig.ts'
  *
  * The target is `'kubernetes://'` for the namespace of the pod or of the current context,
  * `'kubernetes://NAMESPACE'`, or a loaded `KubeConfig`. It defaults to `HOLDFAST_URL`. A URL finds
- * the cluster and the credentials as `kubectl` does: in `KUBECONFIG`, in `~/.kube/config`, or else
- * in the pod's service account.
+ * the cluster and the credentials in `KUBECONFIG`, in `~/.kube/config`, or else in the pod's
+ * service account. A kubeconfig's `tokenFile` and the variable `HTTPS_PROXY` are ignored.
  *
  * @example
  * ```ts

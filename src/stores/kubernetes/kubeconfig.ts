@@ -25,7 +25,7 @@ interface LoadableKubeConfig extends KubeConfigLike {
 }
 
 export interface KubernetesTarget {
-  /** Defaults to the configuration of `kubectl`, or else that of the pod. */
+  /** Defaults to the user's kubeconfig, or else the configuration of the pod. */
   readonly config?: KubeConfigLike
   /** Defaults to the namespace of the current context. */
   readonly namespace?: string | undefined
@@ -104,7 +104,7 @@ export class Credentials {
   }
 }
 
-/** Loads the configuration of `kubectl`, or else that of the pod, and selects `context`. */
+/** Loads the user's kubeconfig, or else the configuration of the pod, and selects `context`. */
 async function load(context: string | undefined): Promise<KubeConfigLike> {
   const name = '@kubernetes/client-node'
   let config
