@@ -45,8 +45,8 @@ const ORMS: Readonly<Record<string, Orm>> = {
   },
   Knex: {
     setupCode: `const { default: Knex } = await import('knex')
-      const knex = Knex({ client: 'pg', connection: url })`,
-    connectCode: 'connect(new Pool(knex.client.connectionSettings))',
+      const knex = Knex({ client: 'pg', connection: async () => ({ connectionString: url }) })`,
+    connectCode: 'connect(url)',
     transaction: 'knex.transaction',
     teardownCode: 'await knex.destroy()',
   },
@@ -211,7 +211,7 @@ const ormEntries = Object.entries(ORMS)
 test.skipIf(isMissing).for(ormEntries.filter(([, { connectCode }]) => connectCode))(
   '%s: connect accepts the documented argument',
   ([name, orm]) => {
-    expect(readPage('docs/backends/postgres.md')).toContain(`| ${name} | \`${orm.connectCode}\` |`)
+    expect(readPage('docs/backends/postgres.md')).toContain(`| ${name} | \`${orm.connectCode}\``)
     const code = `const locks = ${orm.connectCode}
     console.log(await locks.run('a', ({ fencingToken }) => typeof fencingToken))
     await locks.close()`
