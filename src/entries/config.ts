@@ -146,8 +146,9 @@ export interface ConnectOptions {
    * redis-semaphore. It can also be set in the URL, as in `redis://host?plainKeys=*`.
    *
    * The `keyPrefix` of a driver client precedes the key, unless the pattern or `prefix` already
-   * begins with it. `locks.admin.diagnose()` shows the result. Read locks are rejected, and
-   * semaphores and elections are not shared.
+   * begins with it. `locks.admin.diagnose()` shows the result. Neither `keyPrefix` nor the pattern
+   * keeps the locks of two environments apart, so give each one a `prefix`. Read locks are
+   * rejected, and semaphores and elections are not shared.
    *
    * @defaultValue none: locks exclude only holdfast's clients
    */

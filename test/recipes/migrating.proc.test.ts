@@ -154,6 +154,27 @@ describe('the guide', () => {
     expect(await enter(workers, ['a', 'a'])).toEqual(['entered', 'entered'])
   })
 
+  test.for([
+    { version: 'redlock', advice: /also pass `prefix: '(.+?)'`/ },
+    { version: 'redis-semaphore', advice: /and\s`prefix: '(.+?)'`/ },
+  ] as const)(
+    'the advice for a keyPrefix excludes $version, but not another environment',
+    async ({ version, advice }, context) => {
+      const { server, start } = await createDeployment(context)
+      const code = VERSIONS[version].join('\n').replace("localhost'", "$&, { keyPrefix: 'shop:' }")
+      const old = start(version, code + DRIVER)
+      const [, prefix = ''] = advice.exec(readSection(PAGE, '1. Turn on `plainKeys`')) ?? []
+      const open = (environment: string) =>
+        closeAfterTest(
+          connect(`${server.url}?plainKeys=*`, { prefix: prefix.replace('shop', environment) }),
+        )
+      expect(await old.call('enter', 'a')).toBe('entered')
+      expect(await open('shop').tryAcquire('account:a')).toBeUndefined()
+      await open('shop').acquire('account:b')
+      expect(await open('staging').tryAcquire('account:b')).toBeDefined()
+    },
+  )
+
   test('has no code for other libraries that these tests leave out', () => {
     const blocks = readCodeBlocks(PAGE).filter(({ isMultiHost }) => isMultiHost)
     expect(blocks.map(({ code }) => code)).toEqual([
