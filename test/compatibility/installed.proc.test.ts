@@ -165,7 +165,7 @@ function createDashboardRoute(framework: string, directory = '.'): Record<string
 // Each test installs hundreds of packages.
 describe.runIf(IS_MATRIX)('each in a project of its own:', { timeout: 900_000 }, () => {
   test.each(['--turbopack', '--webpack'])(
-    'next build %s, with the dashboard, and the route and the job of docs/frameworks.md',
+    'next build %s, with a middleware, the dashboard, and the route and the job of docs/frameworks.md',
     async (bundler) => {
       const route = readCodeBlocks('docs/frameworks.md').find(({ code }) =>
         code.includes('export async function POST'),
@@ -183,6 +183,8 @@ describe.runIf(IS_MATRIX)('each in a project of its own:', { timeout: 900_000 },
         {
           'app/layout.tsx': `export default ({ children }: { children: React.ReactNode }) => <html><body>{children}</body></html>`,
           'instrumentation.ts': instrumentation.code.replace('./locks.js', './locks'),
+          // With a middleware, Next.js also bundles `instrumentation.ts` for the Edge runtime.
+          'middleware.ts': 'export function middleware(): void {}',
           'locks.ts': client.code.replace(
             `'${RECIPE_SERVER}', {`,
             `'${getServerUrl('redis')}', { prefix: '${prefix}',`,
