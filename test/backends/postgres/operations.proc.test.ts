@@ -12,7 +12,7 @@ import { sqlGuard } from '../../../src/fencing/index.ts'
 import { connect } from '../../harness/connect.ts'
 import { CliProcess } from '../../harness/helpers/cli.ts'
 import { readSection, readPage } from '../../../tools/docs/pages.ts'
-import { DatabaseServer, POSTGRES, pgpool } from '../../harness/servers/database.ts'
+import { DatabaseServer, POSTGRES, pgbouncer, pgpool } from '../../harness/servers/database.ts'
 import { closeAfterTest } from '../../harness/helpers/cleanup.ts'
 
 const PAGE = 'docs/backends/postgres.md'
@@ -49,6 +49,30 @@ async function runUnderLock(url: string): Promise<unknown> {
 }
 
 describe.skipIf(isMissing)('postgres', () => {
+  test('with the documented setting of PgBouncer, a lease survives a restart of the server', async ({
+    skip,
+  }) => {
+    skip(DatabaseServer.isMissing(pgbouncer(0)))
+    const settings = readSection(PAGE, 'Proxies').match(/server_login_retry = \d+/g) ?? []
+    const restarted = closeAfterTest(await DatabaseServer.start(POSTGRES))
+    const pooler = closeAfterTest(
+      await DatabaseServer.start(pgbouncer(restarted.port, ...settings)),
+    )
+    const url = `postgres://test@127.0.0.1:${pooler.port}/postgres`
+    const locks = closeAfterTest(connect(url))
+    const lease = await locks.acquire('held')
+
+    await restarted.stop('SIGINT')
+    // PgBouncer pauses its logins only after one has failed.
+    const probe = closeAfterTest(connect(url, { requestTimeoutMs: 500 }))
+    await expect(probe.ping()).rejects.toMatchObject({ code: 'UNAVAILABLE' })
+    await restarted.restart()
+
+    await locks.run('free', { wait: '10s' }, () => {})
+    await lease.renew()
+    expect(await lease.release()).toBe('released')
+  })
+
   test('an application with minimal permissions backs up its database as documented', async () => {
     await runQuery(databaseUrl('postgres'), 'CREATE ROLE app LOGIN')
     await runQuery(databaseUrl('postgres'), 'CREATE DATABASE shop')
