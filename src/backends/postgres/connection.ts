@@ -33,7 +33,7 @@ import type {
 import { UNCONFIRMED_COMMIT_MESSAGE, toPostgresBackendError } from './errors.ts'
 import type { PostgresJsInternals } from './postgres-js.ts'
 import { openPostgresJs, readPostgresJsLocation } from './postgres-js.ts'
-import { assertWritable } from './primary.ts'
+import { assertWritable, isReadOnlyError } from './primary.ts'
 import type { PostgresLocation } from './url.ts'
 import { findSchemaName } from './url.ts'
 
@@ -261,7 +261,9 @@ export async function connectToFirstWritableServer(
       closing,
     })
   } catch (error) {
-    throw error instanceof AggregateError ? error.errors.at(-1) : error
+    if (!(error instanceof AggregateError)) throw error
+    // A standby is expected to be read-only, so the cause is the failure of another server.
+    throw error.errors.findLast((each) => !isReadOnlyError(each)) ?? error.errors[0]
   }
 }
 

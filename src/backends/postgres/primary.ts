@@ -1,4 +1,5 @@
 /** Keeps statements on the primary, and tells the primary from a standby. */
+import { getErrorCode } from '../../util/error-info.ts'
 import type { Connection } from './client.ts'
 
 /** Stops Pgpool from treating a SELECT as a read and routing it to a standby. */
@@ -20,4 +21,9 @@ export async function assertWritable(connection: Connection): Promise<void> {
   const [row] = await connection.query(NO_LOAD_BALANCE_COMMENT + sql + FOR_UPDATE_CLAUSE)
   if (row?.['read_only'] === 'on')
     throw Object.assign(new Error('the session is read-only'), { code: '25006' })
+}
+
+/** Whether a server has refused a write, or failed {@link assertWritable}. */
+export function isReadOnlyError(error: unknown): boolean {
+  return getErrorCode(error) === '25006'
 }

@@ -4,6 +4,7 @@ import postgresJs from 'postgres'
 import postgresJs3 from 'postgres3'
 import { afterAll, beforeAll, describe, expect, test } from 'vitest'
 import type { Target } from '../../../src/index.ts'
+import { readError } from '../../advice/helpers.ts'
 import { connect } from '../../harness/connect.ts'
 import { DatabaseServer, POSTGRES } from '../../harness/servers/database.ts'
 import { closeAfterTest } from '../../harness/helpers/cleanup.ts'
@@ -60,6 +61,15 @@ describe.skipIf(DatabaseServer.isMissing(POSTGRES))('with several hosts', () => 
       'this server is a standby, or read-only',
     )
   })
+
+  test.each(['127.0.0.1:1,STANDBY', 'STANDBY,127.0.0.1:1'])(
+    'the error for %s names the server that is down, not the read-only one',
+    async (hosts) => {
+      await setWritable(undefined)
+      const url = `postgres://test@${hosts.replace('STANDBY', `127.0.0.1:${servers[0]!.port}`)}/postgres`
+      await readError(url, 'ECONNREFUSED 127.0.0.1:1')
+    },
+  )
 
   test.each<pg.PoolConfig>([
     { connectionString: 'postgres://test:secret@127.0.0.1:1,127.0.0.1:2/postgres' },
