@@ -22,7 +22,7 @@ import { getErrorCode } from '../../util/error-info.ts'
 import { IS_LINUX, IS_WINDOWS } from '../shared/platform.ts'
 import { quoteForShell } from '../../util/shell.ts'
 import { assertNoLink, tryUnlink } from './entries.ts'
-import { UNUSABLE_DIRECTORY_ADVICE, toFileError } from './errors.ts'
+import { FOREIGN_OWNER_ADVICE, UNUSABLE_DIRECTORY_ADVICE, toFileError } from './errors.ts'
 
 /** A write takes milliseconds, so a temporary file this old was left by a dead process. */
 export const STALE_TEMP_FILE_AGE_MS = 600_000
@@ -236,7 +236,7 @@ function assertSafePermissions(directory: string, isShared: boolean): void {
   if (uid !== undefined && stat.uid !== uid && !isShared) {
     throw new BackendError(
       'PERMISSION_DENIED',
-      `the lock store ${directory} belongs to another user (uid ${stat.uid}); run this as that user. Or, ${UNUSABLE_DIRECTORY_ADVICE}`,
+      `the lock store ${directory} belongs to another user (uid ${stat.uid}); run this as that user. Or, ${FOREIGN_OWNER_ADVICE}`,
     )
   }
   // The path itself may be a link. For a shared store, an administrator may have created it.

@@ -11,6 +11,12 @@ import { getErrorCode } from '../../util/error-info.ts'
 export const UNUSABLE_DIRECTORY_ADVICE =
   'in a serverless function or a container, use a server, such as redis://host, because instances share no files, not even in /tmp. If all processes run on one machine, use an absolute path that they can write to: file:/some/dir'
 
+/**
+ * The advice for a directory that may belong to another user. It quotes no complete command, because
+ * the directory may be one that must keep its owner, such as `/var/lib`.
+ */
+export const FOREIGN_OWNER_ADVICE: string = `if a run with sudo has created it or its parent, give that directory back with \`chown -R\`. To share locks between users, use a new directory of their group, and add ?shared to the URL. Otherwise, ${UNUSABLE_DIRECTORY_ADVICE}`
+
 /** The advice for a link or a special file under one of the store's own names. */
 export const FOREIGN_ENTRY_ADVICE =
   'this is a link or a special file, which holdfast neither creates nor follows. Find out who put it there, and remove it'
@@ -26,7 +32,7 @@ const ERROR_RULES: readonly ErrorRule[] = [
   [
     /^(?:EACCES|EPERM)/,
     'PERMISSION_DENIED',
-    `this user has no access to it; ${UNUSABLE_DIRECTORY_ADVICE}`,
+    `this user has no access to it; ${FOREIGN_OWNER_ADVICE}`,
   ],
   [
     /^ERR_ACCESS_DENIED/,

@@ -258,7 +258,19 @@ test('a process without permission for the store gets PERMISSION_DENIED', async 
     await expect(attempt).rejects.toThrow(path)
   }
   // In a directory of its own, the user can use locks.
-  expect(await tryAcquireAt(createDirectory('own', 0o700, NOBODY_UID))).toBe('held')
+  const home = createDirectory('own', 0o700, NOBODY_UID)
+  expect(await tryAcquireAt(home)).toBe('held')
+
+  // A run with sudo has created the store, or also its parent.
+  for (const [store, created] of [
+    ['locks', 'locks'],
+    ['.my-tool/locks', '.my-tool'],
+  ] as const) {
+    await file({ directory: join(home, store) }).diagnose()
+    await expect(tryAcquireAt(join(home, store))).rejects.toThrow(/sudo .* `chown -R`.*\?shared/)
+    execFileSync('chown', ['-R', String(NOBODY_UID), join(home, created)])
+    expect(await tryAcquireAt(join(home, store))).toBe('held')
+  }
 })
 
 test('a holder loses its lease when its file system is unmounted, and a read-only one is an error that says so', async ({
