@@ -574,6 +574,17 @@ describe.skipIf(isMissing)('kubernetes, one test at a time', () => {
     expect(await listNames({ namespace: locks })).toContain('lock:a')
   })
 
+  test('doctor warns of a kubeconfig that accepts any certificate, until it verifies', async (context) => {
+    const findWarning = async (skipTLSVerify: boolean) => {
+      const config = loadConfig(shared)
+      Object.assign(config.clusters[0]!, { skipTLSVerify })
+      const diagnostics = await open(context, config).admin.diagnose()
+      return diagnostics.find(({ check }) => check === 'certificate')
+    }
+    expect(await findWarning(true)).toMatchObject({ severity: 'warning' })
+    expect(await findWarning(false)).toBeUndefined()
+  })
+
   test.for(['directly', 'through a proxy'])(
     'only the kubeconfig can turn off the verification of a server that is reached %s',
     async (route, context) => {

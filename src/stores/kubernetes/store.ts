@@ -21,6 +21,9 @@ const OPTIONAL_VERBS = {
   delete: 'unused Leases remain',
 }
 
+const UNVERIFIED_MESSAGE =
+  'the kubeconfig accepts any certificate, so an attacker in the network can pose as the server; replace insecure-skip-tls-verify with certificate-authority'
+
 /** Creates a store with one Lease for each document. It opens nothing until its first use. */
 export function createKubernetesStore(target: KubernetesTarget): Store {
   const credentials = new Credentials(target)
@@ -92,9 +95,11 @@ export function createKubernetesStore(target: KubernetesTarget): Store {
   })
 
   async function diagnose(): Promise<Diagnostic[]> {
-    const { server, namespace } = await credentials.get()
+    const { server, namespace, options } = await credentials.get()
     const message = `locks are stored under the namespace "${namespace}" of ${server}; clients in another namespace are not excluded`
     const diagnostics: Diagnostic[] = [{ severity: 'ok', check: 'namespace', message }]
+    if (options.rejectUnauthorized === false)
+      diagnostics.push({ severity: 'warning', check: 'certificate', message: UNVERIFIED_MESSAGE })
     for (const [verb, effect] of Object.entries(OPTIONAL_VERBS)) {
       const message = `this account may not ${verb} Leases, so ${effect}; add the verb "${verb}" to its Role, without resourceNames`
       if (await isDenied(api, namespace, verb))
