@@ -12,7 +12,7 @@ const EXPECTED_CRON = "a cron expression, such as '30 2 * * 1-5', '@daily' or '@
 /** The last second, minute, hour, day and month. */
 const FIELD_MAXIMUMS = [59, 59, 23, 31, 12]
 const QUESTION_MARK_ADVICE =
-  'replace ? with *, write weekdays as names (Quartz and AWS count from SUN = 1, holdfast from SUN = 0), and remove the year if there is one'
+  'replace ? with *, write weekdays as names (Quartz and AWS count from SUN = 1, holdfast from SUN = 0), and remove the year, even if it is * (the sixth field of AWS, or the seventh of Quartz)'
 const INTERVAL_PREFIX = /^\s*@every\b/i
 /** The resolution of a cron expression, and of the times that operators see. */
 const MIN_INTERVAL_MS = 1000
