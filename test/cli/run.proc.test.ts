@@ -13,6 +13,7 @@ import {
   isProcessRunning,
   until,
 } from '../harness/helpers/cli.ts'
+import { PID_NAMESPACE, requireNamespaces } from '../harness/helpers/namespaces.ts'
 
 describe('exit codes', () => {
   test('holdfast exits with the code of the command, or dies of the same signal', async () => {
@@ -351,38 +352,25 @@ test('without a terminal, one line shows the holder, the position and the lease;
   )
 })
 
-const canUnshare = spawnSync('unshare', ['--pid', '--fork', '--mount-proc', 'true']).status === 0
+test('the topmost descendant is named, even if pids have wrapped around', ({ skip }) => {
+  const [unshare, ...options] = requireNamespaces(skip, PID_NAMESPACE)
+  const setLastPid = (pid: number): string => `echo ${pid} > /proc/sys/kernel/ns_last_pid`
+  const job = `sh -c '${setLastPid(300)}; sleep 5; true' &`
+  const run = [process.execPath, BIN, 'run', '--url', `file:${new CliSandbox().dir}`, 'x', '--']
+  const namespace = [...options, 'sh', '-c', `${setLastPid(5000)}; "$@"`]
+  const { stderr } = spawnSync(unshare, [...namespace, 'sh', ...run, 'sh', '-c', job])
+  expect(String(stderr)).toMatch(/left sh \(pid 5\d{3}\) and 1 more running/)
+})
 
-test.skipIf(!canUnshare)(
-  'the topmost descendant is named, even if pids have wrapped around',
-  () => {
-    const setLastPid = (pid: number): string => `echo ${pid} > /proc/sys/kernel/ns_last_pid`
-    const job = `sh -c '${setLastPid(300)}; sleep 5; true' &`
-    const run = [process.execPath, BIN, 'run', '--url', `file:${new CliSandbox().dir}`, 'x', '--']
-    const namespace = ['--pid', '--fork', '--mount-proc', 'sh', '-c', `${setLastPid(5000)}; "$@"`]
-    const { stderr } = spawnSync('unshare', [...namespace, 'sh', ...run, 'sh', '-c', job])
-    expect(String(stderr)).toMatch(/left sh \(pid 5\d{3}\) and 1 more running/)
-  },
-)
-
-test.skipIf(!canUnshare)(
-  'as the first process of a container, the exit code reports the signal that killed the command',
-  () => {
-    const sandbox = new CliSandbox()
-    const container = [
-      '--pid',
-      '--fork',
-      '--kill-child',
-      '--mount-proc',
-      process.execPath,
-      BIN,
-      'run',
-      'x',
-    ]
-    const args = [...container, '--url', sandbox.url, '--', 'sh', '-c', 'kill -TERM $$']
-    expect(spawnSync('unshare', args).status).toBe(143)
-  },
-)
+test('as the first process of a container, the exit code reports the signal that killed the command', ({
+  skip,
+}) => {
+  const [unshare, ...options] = requireNamespaces(skip, PID_NAMESPACE)
+  const sandbox = new CliSandbox()
+  const container = [...options, process.execPath, BIN, 'run', 'x']
+  const args = [...container, '--url', sandbox.url, '--', 'sh', '-c', 'kill -TERM $$']
+  expect(spawnSync(unshare, args).status).toBe(143)
+})
 
 test('an old Node gets one clear line', () => {
   const runWithNodeVersion = (version: string) =>

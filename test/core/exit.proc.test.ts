@@ -13,6 +13,7 @@ import { TcpProxy } from '../harness/proxies/tcp-proxy.ts'
 import { RedisServer } from '../harness/servers/redis.ts'
 import { createTempDirectory } from '../harness/helpers/workers.ts'
 import { DAILY } from '../harness/helpers/jobs.ts'
+import { requireNamespaces } from '../harness/helpers/namespaces.ts'
 
 const redis = closeAfterFile(await RedisServer.start())
 
@@ -524,8 +525,7 @@ describe('handleSignals', () => {
   })
 
   test('the first process of a container ends, too', async ({ skip }) => {
-    const launcher = ['unshare', '--pid', '--fork', '--kill-child']
-    if (spawnSync('unshare', [...launcher.slice(1), 'true']).status !== 0) return skip()
+    const launcher = requireNamespaces(skip, ['--pid', '--fork', '--kill-child'])
     const program = await startUntilReady(RUN_UNTIL_ABORTED, redis.url, launcher)
     const { stdout } = spawnSync('ps', ['-o', 'pid=', '--ppid', String(program.child.pid)], {
       encoding: 'utf8',

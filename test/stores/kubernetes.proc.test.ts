@@ -1,5 +1,5 @@
 /** `holdfast/kubernetes` on a real API server, which is slow to start, so all tests share one. */
-import { spawn, spawnSync } from 'node:child_process'
+import { spawn } from 'node:child_process'
 import { subscribe, unsubscribe } from 'node:diagnostics_channel'
 import { once } from 'node:events'
 import { copyFileSync, mkdtempSync, readFileSync, rmSync, writeFileSync } from 'node:fs'
@@ -33,13 +33,13 @@ import { DELETE_AT, getDocumentName, toLeaseName } from '../../src/stores/kubern
 import { createKubernetesStore } from '../../src/stores/kubernetes/store.ts'
 import { readCodeBlocks } from '../../tools/docs/pages.ts'
 import { createRealTimeFixture, describeConformance } from '../harness/helpers/conformance/suite.ts'
+import { requireNamespaces } from '../harness/helpers/namespaces.ts'
 
 type Account = Pick<KubernetesAccount, 'namespace' | 'token'>
 
 const DAY_SECONDS = 86_400
 const DOCUMENTED_BLOCKS = readCodeBlocks('docs/backends/kubernetes.md')
 const SERVICE_ACCOUNT_DIRECTORY = '/var/run/secrets/kubernetes.io/serviceaccount'
-const hasMountNamespaces = spawnSync('unshare', ['-rm', 'true']).status === 0
 
 const isMissing = KubernetesServer.isMissing()
 let driver: typeof Client
@@ -55,48 +55,46 @@ afterAll(() => server?.end())
 
 describe.skipIf(isMissing).concurrent('kubernetes', () => {
   describe('in a pod', () => {
-    test.skipIf(!hasMountNamespaces)(
-      'the documented Role and examples work, and a holder survives the rotation of its token',
-      async (context) => {
-        const namespace = await server.createNamespace()
-        const account = await applyDocumentedManifests({ pod: namespace, locks: namespace })
-        const secrets = `/api/v1/namespaces/${namespace}/secrets`
-        await server.admin('POST', secrets, { metadata: { name: 'first' } })
-        const token = await server.createToken(account, 'first')
-        const directory = createDirectory(context)
-        copyFileSync(server.caFile, join(directory, 'ca.crt'))
-        writeFileSync(join(directory, 'namespace'), namespace)
-        writeFileSync(join(directory, 'token'), token)
-        const examples = DOCUMENTED_BLOCKS.filter(({ language }) => language === 'ts').map(
-          ({ code }, index) => writeExample(directory, index, code),
-        )
-        // The program does not close its client, which must not keep the process alive.
-        const pod = startPod(
-          context,
-          directory,
-          `${examples.map((file) => `await import(${JSON.stringify(file)})`).join('\n')}
+    test('the documented Role and examples work, and a holder survives the rotation of its token', async (context) => {
+      requireNamespaces(context.skip, ['-rm'])
+      const namespace = await server.createNamespace()
+      const account = await applyDocumentedManifests({ pod: namespace, locks: namespace })
+      const secrets = `/api/v1/namespaces/${namespace}/secrets`
+      await server.admin('POST', secrets, { metadata: { name: 'first' } })
+      const token = await server.createToken(account, 'first')
+      const directory = createDirectory(context)
+      copyFileSync(server.caFile, join(directory, 'ca.crt'))
+      writeFileSync(join(directory, 'namespace'), namespace)
+      writeFileSync(join(directory, 'token'), token)
+      const examples = DOCUMENTED_BLOCKS.filter(({ language }) => language === 'ts').map(
+        ({ code }, index) => writeExample(directory, index, code),
+      )
+      // The program does not close its client, which must not keep the process alive.
+      const pod = startPod(
+        context,
+        directory,
+        `${examples.map((file) => `await import(${JSON.stringify(file)})`).join('\n')}
           const { connect } = await import('holdfast/kubernetes')
           const locks = connect('kubernetes://')
           const lease = await locks.acquire('a', { ttl: '1h' })
           console.log(JSON.stringify(await locks.admin.diagnose()))
           await new Promise((resolve) => process.stdin.resume().on('end', resolve))
           console.log(await lease.release())`,
-        )
-        expect(await pod.readLine()).toMatch(/^sending with fencing token \d+$/)
-        const diagnostics = await pod.readLine()
-        expect(diagnostics).toContain(namespace)
-        expect(diagnostics).not.toMatch(/"error"|may not/)
+      )
+      expect(await pod.readLine()).toMatch(/^sending with fencing token \d+$/)
+      const diagnostics = await pod.readLine()
+      expect(diagnostics).toContain(namespace)
+      expect(diagnostics).not.toMatch(/"error"|may not/)
 
-        writeFileSync(join(directory, 'token'), account.token)
-        await server.admin('DELETE', `${secrets}/first`)
-        const getStatus = async () =>
-          (await server.request('GET', getLeasesPath(account), undefined, token)).status
-        await context.expect.poll(getStatus, { interval: 500 }).toBe(401)
-        pod.child.stdin.end()
-        expect(await pod.readLine()).toBe('released')
-        expect(await pod.exited).toEqual([0, null])
-      },
-    )
+      writeFileSync(join(directory, 'token'), account.token)
+      await server.admin('DELETE', `${secrets}/first`)
+      const getStatus = async () =>
+        (await server.request('GET', getLeasesPath(account), undefined, token)).status
+      await context.expect.poll(getStatus, { interval: 500 }).toBe(401)
+      pod.child.stdin.end()
+      expect(await pod.readLine()).toBe('released')
+      expect(await pod.exited).toEqual([0, null])
+    })
   })
 
   test('concurrent writes store the same as those writes one by one', async (context) => {

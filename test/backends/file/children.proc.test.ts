@@ -12,6 +12,7 @@ import {
   identifySelf,
 } from '../../../src/backends/file/processes.ts'
 import { until } from '../../harness/clocks/host-clock.ts'
+import { PID_NAMESPACE, requireNamespaces } from '../../harness/helpers/namespaces.ts'
 import type { Worker } from '../../harness/helpers/workers.ts'
 import { startWorker, startWorkers, createTempDirectory } from '../../harness/helpers/workers.ts'
 import { TIMED_OUT } from '../../harness/helpers/busy-errors.ts'
@@ -21,8 +22,6 @@ const IMPORT = `import { connect } from '${pathToFileURL('dist/index.js').href}'
 /** With an explicit ttl, the fallback for orphans is as long, so no test passes by waiting. */
 const LONG_TTL = { ttl: '10m' } as const
 const IS_LINUX = process.platform === 'linux'
-const PID_NAMESPACE = ['unshare', '--pid', '--fork', '--kill-child', '--mount-proc']
-const HAS_PID_NAMESPACES = spawnSync('unshare', [...PID_NAMESPACE.slice(1), 'true']).status === 0
 
 const tryLock = (worker: Worker): Promise<boolean> =>
   worker.evaluate((context) => context.tryAcquire('a'))
@@ -283,12 +282,13 @@ test('a child that is spawned after close() keeps a lock that was not released',
   expect(await tryLock(await startWorker(url, LONG_TTL))).toBe(false)
 })
 
-test.runIf(HAS_PID_NAMESPACES).each([
+test.for([
   ['its own /proc', PID_NAMESPACE],
   ['the outer /proc', PID_NAMESPACE.slice(0, -1)],
-])(
+] as const)(
   'a waiter in another pid namespace with %s does not mistake a running child for dead',
-  async (_, commandPrefix) => {
+  async ([, options], { skip }) => {
+    const commandPrefix = requireNamespaces(skip, options)
     const url = `file:${createTempDirectory()}`
     const [holder, other] = await Promise.all([
       startWorker(url, LONG_TTL),

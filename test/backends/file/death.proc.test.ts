@@ -12,6 +12,7 @@ import { Worker as Thread } from 'node:worker_threads'
 import { expect, onTestFinished, test } from 'vitest'
 import type * as fileBackend from '../../../src/backends/file/index.ts'
 import { until } from '../../harness/clocks/host-clock.ts'
+import { requireNamespaces } from '../../harness/helpers/namespaces.ts'
 import type { Worker } from '../../harness/helpers/workers.ts'
 import { startWorker, startWorkers, createTempDirectory } from '../../harness/helpers/workers.ts'
 import { TIMED_OUT } from '../../harness/helpers/busy-errors.ts'
@@ -143,10 +144,10 @@ test.each([
 })
 
 test('a live holder in another network namespace is not mistaken for dead', async ({ skip }) => {
-  skip(!canRun('unshare', '-n', 'true'), 'a network namespace needs root')
+  const commandPrefix = requireNamespaces(skip, ['--net'])
   const url = `file:${createTempDirectory()}`
   const other = await startWorker(url, LONG_TTL)
-  const holder = await startWorker(url, LONG_TTL, { commandPrefix: ['unshare', '-n'] })
+  const holder = await startWorker(url, LONG_TTL, { commandPrefix })
   await acquire(holder)
   await expectBlocked(other)
   await enqueue(other)
@@ -343,7 +344,3 @@ test('workers of node:cluster exclude each other, and a killed one is succeeded 
   await until(() => output.endsWith('\n'), 'the succession', 60_000)
   expect(JSON.parse(output)).toEqual({ early: false })
 })
-
-function canRun(command: string, ...args: string[]): boolean {
-  return spawnSync(command, args).status === 0
-}

@@ -1,7 +1,7 @@
 /** Detached leases between real processes, some of which are killed or run in a sandbox. */
 import { expect, test } from 'vitest'
 import { until } from '../../harness/clocks/host-clock.ts'
-import { getSandboxPrefix } from '../../harness/helpers/sandbox.ts'
+import { requireSandbox } from '../../harness/helpers/sandbox.ts'
 import type { Worker } from '../../harness/helpers/workers.ts'
 import { startWorker, startWorkers, createTempDirectory } from '../../harness/helpers/workers.ts'
 import { TIMED_OUT } from '../../harness/helpers/busy-errors.ts'
@@ -55,19 +55,16 @@ test('a waiter behind a detached lease is granted the lock when the lease expire
   await expect(acquireDetached(waiter!)).resolves.toBeTypeOf('string')
 })
 
-test.skipIf(!getSandboxPrefix('codex'))(
-  'sandboxed processes pass on a detached lease whose owner was killed',
-  async () => {
-    const url = `file:${createTempDirectory()}`
-    const start = (): Promise<Worker> =>
-      startWorker(url, {}, { commandPrefix: getSandboxPrefix('codex')! })
-    const [owner, waiter, releaser] = await Promise.all([start(), start(), start()])
-    const token = await acquireDetached(owner)
-    await owner.kill()
-    expect(await tryAcquire(releaser)).toBe(false)
-    const granted = acquireDetached(waiter)
-    await waitForWaiters(releaser, 1)
-    expect(await release(releaser, token)).toBe(true)
-    expect(await release(releaser, await granted)).toBe(true)
-  },
-)
+test('sandboxed processes pass on a detached lease whose owner was killed', async ({ skip }) => {
+  const commandPrefix = requireSandbox(skip, 'codex')
+  const url = `file:${createTempDirectory()}`
+  const start = (): Promise<Worker> => startWorker(url, {}, { commandPrefix })
+  const [owner, waiter, releaser] = await Promise.all([start(), start(), start()])
+  const token = await acquireDetached(owner)
+  await owner.kill()
+  expect(await tryAcquire(releaser)).toBe(false)
+  const granted = acquireDetached(waiter)
+  await waitForWaiters(releaser, 1)
+  expect(await release(releaser, token)).toBe(true)
+  expect(await release(releaser, await granted)).toBe(true)
+})

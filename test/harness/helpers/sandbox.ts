@@ -5,6 +5,8 @@
  * - Claude Code: a program cannot create a Unix socket, and has its own network namespace.
  */
 import { spawnSync } from 'node:child_process'
+import type { TestContext } from 'vitest'
+import { requireNamespaces } from './namespaces.ts'
 
 const SECCOMP_SCRIPT = `
 import ctypes, os, struct, sys
@@ -26,17 +28,16 @@ os.execvp(command[0], command)`
 
 export type Sandbox = 'codex' | 'claude'
 
-/** Returns the command prefix that runs a program in the sandbox, or `undefined` if unsupported. */
-export function getSandboxPrefix(kind: Sandbox): readonly string[] | undefined {
-  const seccompPrefix = ['python3', '-c', SECCOMP_SCRIPT, kind]
+/** Returns the command prefix that runs a program in the sandbox. Skips the test if unsupported. */
+export function requireSandbox(skip: TestContext['skip'], kind: Sandbox): [string, ...string[]] {
+  const seccompArgs = ['-c', SECCOMP_SCRIPT, kind]
+  const isLinuxX64 = process.platform === 'linux' && process.arch === 'x64'
+  skip(
+    !isLinuxX64 || spawnSync('python3', [...seccompArgs, 'true']).status !== 0,
+    'a sandbox needs Linux on x64, Python, and the right to install a seccomp filter',
+  )
   // Node uses sockets for a child's stdio, and the Codex filter blocks them. Use pipes instead.
-  const prefix =
-    kind === 'codex'
-      ? ['sh', '-c', 'cat | "$0" "$@" | cat', ...seccompPrefix]
-      : ['unshare', '--net', ...seccompPrefix]
-  const isSupported = process.platform === 'linux' && process.arch === 'x64'
-  return isSupported &&
-    spawnSync(prefix[0]!, [...prefix.slice(1), 'true'], { stdio: 'ignore' }).status === 0
-    ? prefix
-    : undefined
+  return kind === 'codex'
+    ? ['sh', '-c', 'cat | "$0" "$@" | cat', 'python3', ...seccompArgs]
+    : [...requireNamespaces(skip, ['--net']), 'python3', ...seccompArgs]
 }

@@ -22,7 +22,7 @@ const PREREQUISITES: Readonly<
   clock: { text: 'a C compiler', isMet: () => FakeClock.isSupported },
   'small disk': { text: 'root, with permission to mount', isMet: () => SmallDisk.isSupported },
   'time namespace': {
-    text: 'root, and Linux 5.6 or later',
+    text: 'root, with permission to create a namespace, and Linux 5.6 or later',
     isMet: () => spawnSync(UNSHARE, [...ARGS, 'true']).status === 0,
   },
 }

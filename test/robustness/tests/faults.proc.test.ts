@@ -3,6 +3,7 @@
  * backends, `.ci/run` injects only a sample of them, and the matrix each one.
  */
 import { test, vi } from 'vitest'
+import { describePrerequisite } from '../environments/prerequisites.ts'
 import type { AnyEnvironment } from '../fault-injection/verify.ts'
 import { IS_MATRIX, RUN_MULTIPLIER } from '../../harness/helpers/settings.ts'
 import { environments, expectValidUnderFault } from './environments.ts'
@@ -45,3 +46,10 @@ test.concurrent.for(environments)(
   '$name: servers lose data, and clocks run wrong: fencing tokens still increase, and fenced data is correct',
   (environment) => runMixedFaults(environment, 'mixed-broken'),
 )
+
+// The mixtures leave out the faults that this machine cannot inject, so report those as skipped.
+for (const environment of environments)
+  for (const { name, requires } of environment.skippedFaults)
+    if (requires !== undefined && requires !== 'proxy')
+      test(`${environment.name}: ${name}`, ({ skip }) =>
+        skip(`the fault ${name} requires ${describePrerequisite(requires)}`))
