@@ -17,7 +17,8 @@
  *   --workers 4          the number of processes for --minutes and --mutants. Default: all cores
  *
  * Exits with 0 if there was no failure or, for mutants, if all were caught. Otherwise exits with 1,
- * or with 64 for invalid arguments.
+ * or with 64 for invalid arguments. Only a scan without a mutant tolerates a few minor findings:
+ * see "Simulation scans" in tools/README.md.
  */
 import { constants } from 'node:os'
 import { setImmediate } from 'node:timers/promises'

@@ -8,6 +8,7 @@ import type { Coverage } from './coverage.ts'
 import { addCoverage } from './coverage.ts'
 import type { Failure, ScheduleId, ScheduleOutcome } from './runner.ts'
 import { runConcurrently, Runner } from './runner.ts'
+import { isMinor } from './severity.ts'
 import { SizeTable } from './size-table.ts'
 
 /** Above the fixed seeds of the tests, and well within the 32 bits that `Random` uses. */
@@ -126,9 +127,20 @@ export class Scan {
   }
 }
 
-/** One bug often alerts several checkers. Two holders must never hide in a harmless group. */
-function chooseFailure({ violations, error }: ScheduleOutcome): Failure | undefined {
-  return violations.find(({ checker }) => checker === 'exclusion') ?? violations[0] ?? error
+/**
+ * One bug often alerts several checkers. Two holders must never hide in another group, nor a fatal
+ * finding behind a minor one.
+ */
+export function chooseFailure({
+  violations,
+  error,
+}: Pick<ScheduleOutcome, 'violations' | 'error'>): Failure | undefined {
+  const failures = error ? [...violations, error] : violations
+  return (
+    failures.find(({ checker }) => checker === 'exclusion') ??
+    failures.find((failure) => !isMinor(failure)) ??
+    failures[0]
+  )
 }
 
 /** Replaces each quoted name, each word with a digit, and each list of them. */

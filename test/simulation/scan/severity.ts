@@ -1,0 +1,45 @@
+/**
+ * Tells a minor finding from a fatal one. Fresh seeds now and then meet a known limit of the
+ * library, such as a lease that write conflicts use up. If each of those failed a scan, a real
+ * violation would go unnoticed among them.
+ *
+ * Whatever is not listed here is fatal: a violation of safety, a hang, a crash, and any finding of a
+ * new checker.
+ */
+import type { Failure } from './runner.ts'
+
+/** These find only delays, needless errors, a wrong order or waste. */
+const MINOR_CHECKERS: ReadonlySet<string> = new Set([
+  'busy-evidence',
+  'call-order',
+  'handover',
+  'ignored-contention',
+  'job-early',
+  'job-missed',
+  'job-paused',
+  'leaks',
+  'orphans',
+  'overload',
+  'release-order',
+  'waiter-limit',
+])
+
+/** The minor findings of the checkers that also report hangs or violations of safety. */
+const MINOR_TEXTS: Readonly<Record<string, readonly RegExp[]>> = {
+  'fifo-order': [/waits at \S+, though it fits$/],
+  liveness: [
+    /began with \S+ ms of its lease/,
+    /lasts until \S+, not/,
+    /failed with UNAVAILABLE without a fault$/,
+    /received its grant \S+ ms late$/,
+    /stayed in the queue beyond/,
+  ],
+  operator: [/failed with \w+$/],
+  outcome: [/failed with \w+$/, /lost its lease \(\S+\) without a fault$/],
+}
+
+/** Whether a scan may pass with a few findings like this one. */
+export function isMinor({ checker, text }: Failure): boolean {
+  const patterns = MINOR_TEXTS[checker] ?? []
+  return MINOR_CHECKERS.has(checker) || patterns.some((pattern) => pattern.test(text))
+}
