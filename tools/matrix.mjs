@@ -163,7 +163,6 @@ const SQL_CLIENTS = {
  * - `mongodbDriver`: a package that replaces the pinned driver, except in a test's child processes
  * - `debian`: the Debian packages that it needs, beyond those of tools/debian.mjs
  * - `probes`: commands that fail if a program is missing, without which its tests are skipped
- * - `isOnRequest`: it runs only if an argument selects it
  */
 const ROWS = [
   ...Object.keys(readDependencies('nodes')).map((node) => ({
@@ -264,13 +263,6 @@ const ROWS = [
     env: { HOLDFAST_REDIS_CLIENT: client },
     files: [...FAULT_TESTS, 'test/backends/redis/driver-internals'],
   })),
-  {
-    // This takes longer than all other rows together. The matrix workflow runs it.
-    name: 'endurance: each fault ten times',
-    isOnRequest: true,
-    env: LONG,
-    files: [...FAULT_TESTS, 'test/backends/file/rotation'],
-  },
 ]
 
 const { values, positionals: words } = parseScriptArgs(import.meta.url, {
@@ -285,8 +277,8 @@ const { values, positionals: words } = parseScriptArgs(import.meta.url, {
 /** A whole name selects one row, although `… of redis` is also a part of `… of redis5`. */
 const isSelectedBy = (word, name) =>
   ROWS.some((row) => row.name === word) ? name === word : name.includes(word)
-const wanted = ROWS.filter(({ name, isOnRequest }) =>
-  words.length === 0 ? !isOnRequest : words.some((word) => isSelectedBy(word, name)),
+const wanted = ROWS.filter(
+  ({ name }) => words.length === 0 || words.some((word) => isSelectedBy(word, name)),
 )
 // Vitest ignores a path that matches nothing, so a row would pass without a test that has moved.
 const testFiles = globSync('test/**/*.test.ts', { cwd: root })

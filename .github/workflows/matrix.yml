@@ -34,7 +34,7 @@ jobs:
       matrix:
         row: ${{ fromJSON(needs.rows.outputs.names) }}
     runs-on: ubuntu-latest
-    timeout-minutes: 300
+    timeout-minutes: 120
     # As in test.yml.
     container:
       image: node:24-bookworm

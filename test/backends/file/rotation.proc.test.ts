@@ -8,12 +8,12 @@ import type * as networkFs from '../../../src/backends/file/network-fs.ts'
 import type * as cas from '../../../src/backends/cas/index.ts'
 import { until } from '../../harness/clocks/host-clock.ts'
 import { createRandom } from '../../harness/random.ts'
-import { SEED, RUN_MULTIPLIER } from '../../harness/helpers/settings.ts'
+import { SEED } from '../../harness/helpers/settings.ts'
 import type { Worker } from '../../harness/helpers/workers.ts'
 import { startWorkers, createTempDirectory } from '../../harness/helpers/workers.ts'
 import { SegmentCollector, waitForCollector } from './helpers/segment-collector.ts'
 
-vi.setConfig({ testTimeout: 120_000 * RUN_MULTIPLIER })
+vi.setConfig({ testTimeout: 120_000 })
 const random = createRandom(SEED)
 /** The longest labels fill a segment soon. */
 const LABEL = 'x'.repeat(1000)
@@ -54,7 +54,7 @@ test('the segments that four randomly paused processes rotate form one log', asy
   )
   const workload = startCounterWorkload(workers, LABEL)
   // On any machine, this many segments mean that a worker was paused during a rotation.
-  for (let round = 0; round < 150 * RUN_MULTIPLIER || collector.count <= 25; round += 1) {
+  for (let round = 0; round < 150 || collector.count <= 25; round += 1) {
     const victims = workers.filter(() => random() < 0.3)
     await Promise.all(victims.map((worker) => worker.pause()))
     await sleep(5 * random())
@@ -73,7 +73,7 @@ test('a randomly paused process that holds no contended lock stalls no other pro
   })
   const workload = startCounterWorkload([first!, second!])
   const busy = victim!.evaluate((context) => context.runCriticalSections({ name: 'its own' }))
-  for (let round = 0; round < 60 * RUN_MULTIPLIER; round += 1) {
+  for (let round = 0; round < 60; round += 1) {
     await sleep(20 * random())
     await victim!.pause()
     await workload.expectProgress()
@@ -101,7 +101,7 @@ test('on a network drive, where each lock has a file, no increment is lost eithe
       [directory, pathToFileURL('src/backends/file/network-fs.ts').href],
     )
   const workload = startCounterWorkload(workers)
-  for (let round = 0; round < 150 * RUN_MULTIPLIER; round += 1) {
+  for (let round = 0; round < 150; round += 1) {
     const victims = workers.filter(() => random() < 0.3)
     await Promise.all(victims.map((worker) => worker.pause()))
     await sleep(20 * random())

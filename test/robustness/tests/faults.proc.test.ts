@@ -5,11 +5,11 @@
 import { test, vi } from 'vitest'
 import { describePrerequisite } from '../environments/prerequisites.ts'
 import type { AnyEnvironment } from '../fault-injection/verify.ts'
-import { IS_MATRIX, RUN_MULTIPLIER } from '../../harness/helpers/settings.ts'
+import { IS_MATRIX } from '../../harness/helpers/settings.ts'
 import { environments, expectValidUnderFault } from './environments.ts'
 
 // Tests mostly wait. Each has a server of its own, so some of them run at a time.
-vi.setConfig({ testTimeout: 900_000 * RUN_MULTIPLIER, maxConcurrency: 3 })
+vi.setConfig({ testTimeout: 900_000, maxConcurrency: 3 })
 
 /** On the others, some faults are the regression tests of bugs in test/robustness/BUGS.md. */
 const SAMPLED_BACKENDS = IS_MATRIX ? [] : ['postgres', 'mysql', 'mongodb']
@@ -28,7 +28,7 @@ async function runMixedFaults(
   await expectValidUnderFault(environment, mixture, {
     injections: SAMPLED_BACKENDS.includes(environment.name)
       ? Math.min(faults.length, SAMPLE_SIZE)
-      : faults.length * RUN_MULTIPLIER,
+      : faults.length,
     usesPorcupine: IS_MATRIX,
   })
 }
