@@ -7,15 +7,11 @@ on:
 permissions: {}
 
 jobs:
+  # Only tests with fixed seeds block a release. The matrix and the scan run nightly.
   test:
     permissions:
       contents: read
     uses: ./.github/workflows/test.yml
-
-  matrix:
-    permissions:
-      contents: read
-    uses: ./.github/workflows/matrix.yml
 
   # This job runs third-party code, so it has no permission to publish.
   pack:
@@ -40,7 +36,7 @@ jobs:
           if-no-files-found: error
 
   stage:
-    needs: [test, matrix, pack]
+    needs: [test, pack]
     runs-on: ubuntu-latest
     timeout-minutes: 15
     permissions:
