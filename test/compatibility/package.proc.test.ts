@@ -4,6 +4,7 @@ import { mkdirSync, mkdtempSync, readFileSync, rmSync, symlinkSync, writeFileSyn
 import { tmpdir } from 'node:os'
 import { join, resolve } from 'node:path'
 import { afterAll, beforeAll, describe, expect, onTestFinished, test } from 'vitest'
+import { readHeadings, toAnchor } from '../../tools/docs/pages.ts'
 import type { Bundle } from '../harness/helpers/bundle.ts'
 import { bundle } from '../harness/helpers/bundle.ts'
 import type { Tarball } from '../harness/helpers/package.ts'
@@ -183,6 +184,8 @@ test('the package holds what users need, and nothing else', () => {
     'README.md',
     'bin',
     'dist',
+    'docs',
+    'examples',
     'llms.txt',
     'man',
     'package.json',
@@ -191,6 +194,35 @@ test('the package holds what users need, and nothing else', () => {
     [],
   )
   expect(files.filter((file) => /verify|robustness|harness\//.test(file))).toEqual([])
+  expect(files.filter((file) => file.startsWith('examples/')).sort()).toEqual([
+    'examples/monitoring/alerts.yml',
+    'examples/monitoring/grafana.json',
+  ])
+})
+
+test('the package has each page and section that its messages, alerts and llms.txt name', () => {
+  const installed = join(projectDirectory, 'node_modules/holdfast')
+  // The README's links become absolute in a release, and test/docs checks those of the guides.
+  const sources = packed.files.filter((file) => !/\.(?:md|map)$|^package\.json$/.test(file))
+  const links = sources.flatMap((file) => {
+    // The man page escapes its hyphens.
+    const text = readFileSync(join(installed, file), 'utf8').replaceAll('\\-', '-')
+    return text.match(/(?<![\w/])docs\/[\w/-]+\.md(?:#[\w-]+)?/g) ?? []
+  })
+  const isBroken = (link: string): boolean => {
+    const [page = '', anchor] = link.split('#')
+    if (!packed.files.includes(page)) return true
+    const anchors = readHeadings(join(installed, page)).map(toAnchor)
+    return anchor !== undefined && !anchors.includes(anchor)
+  }
+  expect(links).toEqual(
+    expect.arrayContaining([
+      'docs/edge-cases.md#slow-servers', // an error
+      'docs/troubleshooting.md#no-leader', // an alert
+      'docs/common-mistakes.md', // llms.txt
+    ]),
+  )
+  expect(links.filter(isBroken)).toEqual([])
 })
 
 test('TypeScript reads the declarations without the package of any client', () => {
