@@ -1,4 +1,4 @@
-/** The README's table, and its translation, show the published results. */
+/** The comparison's table, the README and their translations show the published results. */
 import { expect, test } from 'vitest'
 import type { ContentionResult } from '../../bench/lib/contention-result.ts'
 import { getMedians } from '../../bench/lib/contention-result.ts'
@@ -42,24 +42,49 @@ function formatSpeed(server: string, lock: string): string[] {
 function formatStall(server: string, event: string, lock: string | undefined): string {
   if (lock === undefined) return '–'
   const { outcomes } = recovery.find((row) => row.backend === server && row.event === event)!
-  // The README claims no advantage that an option of a peer's driver removes.
+  // The table claims no advantage that an option of a peer's driver removes.
   const library = event === 'drop' && lock !== 'holdfast' ? `tuned ${lock}` : lock
   const { stallMs, hasRecovered } = outcomes.find((each) => each.library === library)!
   expect(hasRecovered, `${library} recovers from ${event}`).toBe(true)
   return stallMs < RESOLUTION_MS ? 'none' : `${(stallMs / 1000).toFixed(1)} s`
 }
 
-test.each(['README.md', 'docs/zh/README.md'])('%s has the published figures', (page) => {
-  const lines = readPage(page)
-    .replaceAll('&nbsp;', ' ')
-    .replaceAll('| 无 |', '| none |')
-    .split('\n')
-  const rows = lines.filter((line) => /^\|.* ms \|/.test(line))
-  expect(rows.map((row) => row.slice(2, -2).split(' | ').slice(1))).toEqual(
-    LOCKS.map(({ server, inContention, inRecovery }) => [
-      ...formatSpeed(server, inContention),
-      formatStall(server, 'waiter-killed', inRecovery),
-      formatStall(server, 'drop', inRecovery),
-    ]),
-  )
+test.each(['docs/comparison.md', 'docs/zh/comparison.md'])(
+  '%s has the published figures',
+  (page) => {
+    const lines = readPage(page)
+      .replaceAll('&nbsp;', ' ')
+      .replaceAll('| 无 |', '| none |')
+      .split('\n')
+    const rows = lines.filter((line) => /^\|.* ms \|/.test(line))
+    expect(rows.map((row) => row.slice(2, -2).split(' | ').slice(1))).toEqual(
+      LOCKS.map(({ server, inContention, inRecovery }) => [
+        ...formatSpeed(server, inContention),
+        formatStall(server, 'waiter-killed', inRecovery),
+        formatStall(server, 'drop', inRecovery),
+      ]),
+    )
+  },
+)
+
+test.each(['README.md', 'docs/zh/README.md'])('%s quotes the published figures', (page) => {
+  const [rate, medianWait, longestWait] = formatSpeed('redis', 'redis:')
+  const [peerRate, peerMedianWait, peerLongestWait] = formatSpeed('redis', 'redis-semaphore')
+  const [postgresRate] = formatSpeed('postgres', 'postgres:')
+  const [advisoryRate] = formatSpeed('postgres', '`pg_advisory_lock`')
+  const paragraph = readPage(page)
+    .split('\n\n')
+    .find((text) => text.startsWith('**holdfast'))!
+    // The duration of the work is a setting, not a result.
+    .replace(/\b5 (?:ms|毫秒)/, '')
+  expect(paragraph.match(/\d+(?:[,.]\d+)?(?: ms)?/g)).toEqual([
+    rate,
+    peerRate,
+    postgresRate,
+    advisoryRate,
+    medianWait,
+    peerMedianWait,
+    longestWait,
+    peerLongestWait,
+  ])
 })
