@@ -11,7 +11,7 @@ import { environments, expectValidUnderFault } from './environments.ts'
 // Tests mostly wait. Each has a server of its own, so some of them run at a time.
 vi.setConfig({ testTimeout: 900_000, maxConcurrency: 3 })
 
-/** On the others, some faults are the regression tests of bugs in test/robustness/BUGS.md. */
+/** On the others, some faults are the regression tests of former bugs. */
 const SAMPLED_BACKENDS = IS_MATRIX ? [] : ['postgres', 'mysql', 'mongodb']
 /** The seed and the backend's name select the sample. */
 const SAMPLE_SIZE = 8
