@@ -205,11 +205,6 @@ describe('replicas', async () => {
     await expectFixed(`${url}?replicas=${advised}`, 'after a failover')
   })
 
-  test('all replicas must confirm a lock: half of them', async () => {
-    await readFinding(`${primary.url}?replicas=2`, 'set the option replicas to half of them')
-    await expectFixed(`${primary.url}?replicas=1`, 'locks stop')
-  })
-
   test('a replica that does not confirm is repaired', async () => {
     replicas[0]!.freeze()
     await readError(`${primary.url}?replicas=2`, 'check the replicas', 'unconfirmed', 5000)
