@@ -1,11 +1,13 @@
 /** A timeout names a DNS lookup that the client is waiting for, and no other. */
 import dns from 'node:dns'
 import { afterAll, expect, test, vi } from 'vitest'
+import { createBackend } from '../../src/entries/store.ts'
 import type { Target } from '../../src/index.ts'
+import { createKubernetesStore } from '../../src/stores/kubernetes/store.ts'
+import { connect } from '../harness/connect.ts'
 import { closeAfterFile } from '../harness/helpers/cleanup.ts'
 import { TcpProxy } from '../harness/proxies/tcp-proxy.ts'
 import { RedisServer } from '../harness/servers/redis.ts'
-import { connect as connectToKubernetes } from '../../src/stores/kubernetes/index.ts'
 import { expectLock, readError } from './helpers.ts'
 
 /** The names below `.test` whose lookups finish. They lead to the loopback address. */
@@ -45,12 +47,16 @@ test.concurrent.for<[string, Target]>([
 })
 
 test.concurrent('Kubernetes names its pending lookup', async ({ onTestFinished }) => {
-  const locks = connectToKubernetes({
+  const config = {
     getCurrentContext: () => 'test',
     getContextObject: () => ({}),
     getCurrentCluster: () => ({ server: 'https://slow.test' }),
     applyToHTTPSOptions: async () => {},
-  })
+  }
+  // By default, the command and the store's read both time out after 5 s. If a stall lets the read
+  // time out first, its error names no lookup.
+  const backend = createBackend(createKubernetesStore({ config }))
+  const locks = connect(backend, { requestTimeoutMs: 3000 })
   onTestFinished(() => locks.close())
   await expect(locks.tryAcquire('a')).rejects.toThrow(PENDING)
 })
