@@ -48,8 +48,11 @@ test.concurrent.for(environments)(
 )
 
 // The mixtures leave out the faults that this machine cannot inject, so report those as skipped.
-for (const environment of environments)
-  for (const { name, requires } of environment.skippedFaults)
-    if (requires !== undefined && requires !== 'proxy')
-      test(`${environment.name}: ${name}`, ({ skip }) =>
-        skip(`the fault ${name} requires ${describePrerequisite(requires)}`))
+const unavailableFaults = environments.flatMap(({ name: environment, skippedFaults }) =>
+  skippedFaults.flatMap(({ name, requires }) =>
+    requires === undefined || requires === 'proxy' ? [] : { environment, name, requires },
+  ),
+)
+for (const { environment, name, requires } of unavailableFaults)
+  test(`${environment}: ${name}`, ({ skip }) =>
+    skip(`the fault ${name} requires ${describePrerequisite(requires)}`))
