@@ -24,6 +24,7 @@ import { createCertificates } from './certificates.ts'
 import type { FakeClock } from '../clocks/fake-clock.ts'
 import { freePort } from './free-port.ts'
 import { killOnExit } from '../processes/kill-on-exit.ts'
+import { pauseProcess } from '../processes/pause-process.ts'
 
 const execute = promisify(execFile)
 
@@ -498,7 +499,7 @@ export class DatabaseServer {
 
   /** Pauses the server's main process until `thaw`. */
   freeze(): void {
-    this.#process.kill('SIGSTOP')
+    pauseProcess(this.#process)
   }
 
   thaw(): void {

@@ -20,6 +20,7 @@ import { connect as connectLocks } from '../connect.ts'
 import { ETCD, ETCDCTL } from './binaries.ts'
 import { freePort } from './free-port.ts'
 import { killOnExit } from '../processes/kill-on-exit.ts'
+import { pauseProcess } from '../processes/pause-process.ts'
 
 /**
  * The heartbeat interval and election timeout. The minimum lease TTL is 1.5 times the election
@@ -78,7 +79,7 @@ export class EtcdMember {
 
   /** Pauses the process. Its connections stay open. */
   freeze(): void {
-    this.#process?.kill('SIGSTOP')
+    pauseProcess(this.#process)
   }
 
   thaw(): void {

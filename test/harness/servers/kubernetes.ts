@@ -12,6 +12,7 @@ import { text } from 'node:stream/consumers'
 import { setTimeout as sleep } from 'node:timers/promises'
 import { findServer } from '../../../tools/servers.mjs'
 import { killOnExit } from '../processes/kill-on-exit.ts'
+import { pauseProcess } from '../processes/pause-process.ts'
 import { Etcd } from './etcd.ts'
 import { freePort } from './free-port.ts'
 
@@ -148,7 +149,7 @@ export class KubernetesServer {
 
   /** Pauses the API server. Its connections stay open. */
   freeze(): void {
-    this.#process?.kill('SIGSTOP')
+    pauseProcess(this.#process)
   }
 
   thaw(): void {

@@ -9,6 +9,7 @@ import { createInterface } from 'node:readline'
 import { REDIS_SERVER } from './binaries.ts'
 import { freePort } from './free-port.ts'
 import { killOnExit } from '../processes/kill-on-exit.ts'
+import { pauseProcess } from '../processes/pause-process.ts'
 
 export interface RedisOptions {
   /** Additional environment variables for the server, such as those of a `FakeClock`. */
@@ -99,7 +100,7 @@ export class RedisServer {
 
   /** Pauses the process. Its connections stay open. */
   freeze(): void {
-    this.#process.kill('SIGSTOP')
+    pauseProcess(this.#process)
   }
 
   thaw(): void {
