@@ -37,6 +37,7 @@ test.for([
   ['fifo-order', '"a": token 3 holds, but 2 of 1 are taken'],
   ['operator', 'the force-release at 3.50 returned true, but its target had not ended'],
   ['outcome', 'a write of "a" was applied, but reported as a conflict'],
+  ['outcome', 'p1.2 failed with TypeError'],
 ] as const)('%s: "%s" is fatal', ([checker, text]) => {
   expect(isMinor({ checker, text })).toBe(false)
 })

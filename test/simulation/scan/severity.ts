@@ -24,6 +24,9 @@ const MINOR_CHECKERS: ReadonlySet<string> = new Set([
   'waiter-limit',
 ])
 
+/** An error without a code, such as a `TypeError`, is a crash. */
+const FAILED_WITH_CODE = /failed with [A-Z_]+$/
+
 /** The minor findings of the checkers that also report hangs or violations of safety. */
 const MINOR_TEXTS: Readonly<Record<string, readonly RegExp[]>> = {
   'fifo-order': [/waits at \S+, though it fits$/],
@@ -34,8 +37,8 @@ const MINOR_TEXTS: Readonly<Record<string, readonly RegExp[]>> = {
     /received its grant \S+ ms late$/,
     /stayed in the queue beyond/,
   ],
-  operator: [/failed with \w+$/],
-  outcome: [/failed with \w+$/, /lost its lease \(\S+\) without a fault$/],
+  operator: [FAILED_WITH_CODE],
+  outcome: [FAILED_WITH_CODE, /lost its lease \(\S+\) without a fault$/],
 }
 
 /** Whether a scan may pass with a few findings like this one. */
