@@ -1,4 +1,4 @@
-/** Bugs that only delay a lock, and only after a fault or under load. */
+/** Bugs that delay a lock after a fault or under load, or make a call hang. */
 import type { Mutant } from './mutant.ts'
 import { SCENARIOS } from './recovery.ts'
 
@@ -28,6 +28,31 @@ export const livenessMutants: readonly Mutant[] = [
       },
     ],
     maxSeeds: 400,
+  },
+  {
+    name: 'release-never-returns',
+    description: 'a release frees the lock, but its caller waits forever',
+    patches: [
+      {
+        file: 'core/lease/held-lock.ts',
+        find: 'this.#observer.onReleaseCompleted(outcome, heldMs, lateLoss)',
+        replace: 'await new Promise(() => {})',
+      },
+    ],
+    maxSeeds: 10,
+  },
+  {
+    name: 'close-never-returns',
+    description: 'a client closes, but its caller waits forever',
+    patches: [
+      {
+        file: 'locks.ts',
+        find: 'return this.#client.shutdown.close(callerLeases)',
+        replace:
+          'return this.#client.shutdown.close(callerLeases).then(() => new Promise(() => {}))',
+      },
+    ],
+    maxSeeds: 10,
   },
 ]
 
