@@ -4,7 +4,7 @@ import { mkdirSync, mkdtempSync, readFileSync, rmSync, symlinkSync, writeFileSyn
 import { tmpdir } from 'node:os'
 import { join, resolve } from 'node:path'
 import { afterAll, beforeAll, describe, expect, onTestFinished, test } from 'vitest'
-import { readHeadings, toAnchor } from '../../tools/docs/pages.ts'
+import { readHeadings, readLinks, toAnchor } from '../../tools/docs/pages.ts'
 import type { Bundle } from '../harness/helpers/bundle.ts'
 import { bundle } from '../harness/helpers/bundle.ts'
 import type { Tarball } from '../harness/helpers/package.ts'
@@ -180,8 +180,10 @@ test('the package holds what users need, and nothing else', () => {
   const { files } = packed
   const folders = new Set(files.map((file) => file.split('/', 1).join()))
   expect([...folders].sort()).toEqual([
+    'CHANGELOG.md',
     'LICENSE',
     'README.md',
+    'SECURITY.md',
     'bin',
     'dist',
     'docs',
@@ -223,6 +225,15 @@ test('the package has each page and section that its messages, alerts and llms.t
     ]),
   )
   expect(links.filter(isBroken)).toEqual([])
+})
+
+test('the package has each English guide and reference page that its pages link to', () => {
+  const targets = packed.files
+    .filter((file) => file.endsWith('.md'))
+    .flatMap((page) => readLinks(page).map(({ path }) => path))
+    .filter((path) => /^docs\/(?!zh\/|releasing).*\.md$/.test(path))
+  expect(targets).toContain('docs/api/warnings.md')
+  expect(targets.filter((path) => !packed.files.includes(path))).toEqual([])
 })
 
 test('TypeScript reads the declarations without the package of any client', () => {
