@@ -18,7 +18,7 @@ const FATAL_CHECKERS = {
   'a falling token': ['fenced-register', 'fencing-token-order'],
   'an unreported loss': ['loss-detection', 'silent-loss'],
   'a double run': ['job-attempt', 'job-repeat'],
-  'a hang': ['dropped-command', 'hang', 'lock-order'],
+  'a hang': ['dropped-command', 'hang', 'job-missed', 'lock-order'],
   'a crash': ['crash', 'script-error', 'unhandled-rejection'],
   'an unknown problem': ['new-checker'],
 }
@@ -38,6 +38,9 @@ test.for([
   ['operator', 'the force-release at 3.50 returned true, but its target had not ended'],
   ['outcome', 'a write of "a" was applied, but reported as a conflict'],
   ['outcome', 'p1.2 failed with TypeError'],
+  ['outcome', 'p1.2 failed with ERR_ASSERTION'],
+  ['outcome', 'p1.2 failed with UNKNOWN'],
+  ['leaks', '1 entries are left'],
 ] as const)('%s: "%s" is fatal', ([checker, text]) => {
   expect(isMinor({ checker, text })).toBe(false)
 })

@@ -4,7 +4,8 @@
  * violation would go unnoticed among them.
  *
  * Whatever is not listed here is fatal: a violation of safety, a hang, a crash, and any finding of a
- * new checker.
+ * new checker. A missed occurrence and a request that never expires count as hangs: they are the
+ * only signs of a scheduler that sleeps forever, and of a lock that stays blocked.
  */
 import type { Failure } from './runner.ts'
 
@@ -15,21 +16,20 @@ const MINOR_CHECKERS: ReadonlySet<string> = new Set([
   'handover',
   'ignored-contention',
   'job-early',
-  'job-missed',
   'job-paused',
-  'leaks',
   'orphans',
   'overload',
   'release-order',
   'waiter-limit',
 ])
 
-/** An error without a code, such as a `TypeError`, is a crash. */
-const FAILED_WITH_CODE = /failed with [A-Z_]+$/
+/** A crash has no code, one of Node.js, or `UNKNOWN` if it has happened inside a backend. */
+const FAILED_WITH_CODE = /failed with (?!ERR_|UNKNOWN$)[A-Z_]+$/
 
 /** The minor findings of the checkers that also report hangs or violations of safety. */
 const MINOR_TEXTS: Readonly<Record<string, readonly RegExp[]>> = {
   'fifo-order': [/waits at \S+, though it fits$/],
+  leaks: [/(timers|subscriptions) are left$/, /came back after its release$/, /was kept longer$/],
   liveness: [
     /began with \S+ ms of its lease/,
     /lasts until \S+, not/,
