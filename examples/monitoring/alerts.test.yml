@@ -457,9 +457,26 @@ tests:
       - expr: ALERTS{alertstate="firing"}
         eval_time: 46m
         exp_samples: []
-  - name: a failover and a failback of 20 s each, 150 s apart, do not page
+  - name: a resumed job is missed, although an idle replica still reports its pause
+    interval: 1m
+    input_series:
+      - series: 'holdfast_job_status{cluster="eu",namespace="production",instance="exporter",job_name="sync",status="missed"}'
+        values: '1x60'
+      - series: 'holdfast_job_paused_timestamp_seconds{cluster="eu",namespace="production",instance="exporter",job_name="sync"}'
+        values: '0x60'
+      - series: 'holdfast_job_paused_timestamp_seconds{cluster="eu",namespace="production",instance="idle",job_name="sync"}'
+        values: '5x60'
+    promql_expr_test:
+      - expr: ALERTS{alertstate="firing"}
+        eval_time: 20m
+        exp_samples:
+          - labels: 'ALERTS{alertname="JobNeedsAttention",alertstate="firing",severity="warning",cluster="eu",namespace="production",job_name="sync",status="missed"}'
+            value: 1
+  - name: a failover and a failback of 20 s or 60 s each, 150 s apart, do not page
     interval: 15s
     input_series:
+      - series: 'holdfast_server_failures_total{cluster="us",namespace="production",instance="a"}'
+        values: '0x39 10+10x4 50x4 60+10x4 100x60'
       - series: 'holdfast_server_failures_total{cluster="eu",namespace="production",instance="a"}'
         values: '0x40 10 30x8 40 60x60'
     promql_expr_test:

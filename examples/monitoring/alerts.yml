@@ -7,13 +7,13 @@ groups:
     rules:
       - alert: LockServerUnavailable
         # The first half covers candidates, holders and instrument({ locks }), and the second calls
-        # that fail. "for" exceeds twice the range, so that a failover and a failback do not fire.
+        # that fail. "for" exceeds two failovers of up to a minute, with the range after each.
         expr: |
           sum by (cluster, namespace) (increase(holdfast_server_failures_total[2m])) > 0
           or sum by (cluster, namespace) (
             increase(holdfast_lock_wait_time_seconds_count{error="UNAVAILABLE"}[2m])
           ) > 0
-        for: 5m
+        for: 6m
         labels: { severity: critical }
         annotations:
           summary: 'Requests to the lock server keep failing'
@@ -130,6 +130,9 @@ groups:
         expr: |
           max by (cluster, namespace, job_name, status) (
             max_over_time(holdfast_job_status{status=~"failing|missed|overdue"}[5m])
+            # An operator who has paused the job knows of the problem. The pause comes from the same
+            # instance as the status, because other replicas may not have seen a resume.
+            unless ignoring (status) max_over_time(holdfast_job_paused_timestamp_seconds[5m]) > 0
           ) > 0
           # In over 15 of the last 20 minutes. "for" would start again whenever the status changes.
           and on (cluster, namespace, job_name) sum_over_time(
@@ -137,9 +140,6 @@ groups:
               holdfast_job_status{status=~"failing|missed|overdue"}
             )[20m:1m]
           ) > 15
-          # An operator who has paused the job knows of the problem.
-          unless on (cluster, namespace, job_name)
-            max_over_time(holdfast_job_paused_timestamp_seconds[5m]) > 0
         labels: { severity: warning }
         annotations:
           summary: 'The job {{ $labels.job_name }} is {{ $labels.status }}'
