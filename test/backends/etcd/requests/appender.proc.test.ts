@@ -7,6 +7,7 @@ import { EtcdLeases } from '../../../../src/backends/etcd/queue/leases.ts'
 import type { MessageInit, Method } from '../../../../src/backends/etcd/grpc/rpc.ts'
 import type { LockRequest } from '../../../../src/contract.ts'
 import { DEFAULT_TTL_MS, MAX_CAPACITY } from '../../../../src/contract.ts'
+import { realRuntime } from '../../../../src/runtime/runtime.ts'
 import { bindCommands, createRequest } from '../../../harness/helpers/commands.ts'
 import { Etcd, readRequestKeyValue } from '../../../harness/servers/etcd.ts'
 import { closeAfterFile, closeAfterTest } from '../../../harness/helpers/cleanup.ts'
@@ -22,8 +23,11 @@ function createRequests(count: number, name: string, overrides?: Partial<LockReq
 }
 
 /** Creates a backend whose transactions pass through `intercept`. */
-function createBackend(intercept: (request: unknown, index: number) => unknown = () => {}) {
-  const client = new EtcdClient({ endpoints })
+function createBackend(
+  intercept: (request: unknown, index: number) => unknown = () => {},
+  runtime = realRuntime,
+) {
+  const client = new EtcdClient({ endpoints }, { runtime })
   const call = client.call.bind(client)
   const counts = { transactions: 0, inFlight: 0, roundTrips: 0 }
   vi.spyOn(client, 'call').mockImplementation(async (method, request) => {
@@ -139,8 +143,11 @@ test.for([DEFAULT_TTL_MS, 600_000])(
     const name = `semaphore:heavy-${ttlMs}`
     await createBackend().acquireAll(createRequests(100, name, PERMIT))
     let putCount = 0
+    // The backend forgets contention after 3 s, which a busy machine can need for these requests.
+    const startedAt = realRuntime.monotonicMs()
     const { acquireAll } = createBackend(
       (transaction) => (putCount += toJson(transaction).split('requestPut').length - 1),
+      { ...realRuntime, monotonicMs: () => startedAt },
     )
     await acquireAll(createRequests(20, name, { ...PERMIT, weight: 2, ttlMs }))
     expect(putCount).toBe(40)
