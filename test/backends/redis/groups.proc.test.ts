@@ -42,18 +42,26 @@ const cluster = closeAfterFile(await ClusterGroup.start())
 /**
  * Holds commands back until a reset has finished, which a cluster does in the background. The case
  * about resets inspects only once, and an `inspect` on the old connection would not resubscribe.
+ * The reset also waits for earlier commands, because a reply would keep the old connection in use.
  */
 function withBlockingReset(backend: Backend): Backend {
   let reset: Promise<void> | undefined
+  const earlierResults: Promise<unknown>[] = []
   const overrides: Pick<Backend, 'execute' | 'resetConnections'> = {
     resetConnections(isPartial) {
-      reset = new Promise((resolve) => {
+      reset = Promise.allSettled(earlierResults).then(() => {
+        const { promise, resolve } = Promise.withResolvers<void>()
         backend.subscribe(({ type }) => type === 'resync' && resolve())
+        backend.resetConnections!(isPartial)
+        return promise
       })
-      backend.resetConnections!(isPartial)
     },
     execute(commands) {
-      if (!reset) return backend.execute(commands)
+      if (!reset) {
+        const results = backend.execute(commands)
+        earlierResults.push(...results)
+        return results
+      }
       const sent = reset.then(() => backend.execute(commands))
       return commands.map((_, index) => sent.then((results) => results[index]!))
     },
