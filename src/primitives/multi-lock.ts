@@ -46,8 +46,8 @@ async function acquireSorted(
   const { timeouts } = client.timing
   const startedAt = timeouts.now()
   const deadline = new CallDeadline(startedAt, requests[0]!, client.limits.requestTimeoutMs)
-  for (;;) {
-    const leases = await new MultiAcquisition(client, requests, deadline).run()
+  for (let lossCount = 0; ; lossCount += 1) {
+    const leases = await new MultiAcquisition(client, requests, deadline).run(lossCount)
     if (leases) return new MultiLeaseHandle(leases, prefix, msBetween(startedAt, timeouts.now()))
     // A call that has been admitted is never refused when it starts over.
     requests = requests.map((request) => ({ ...request, maxWaiters: Infinity }))

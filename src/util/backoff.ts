@@ -6,8 +6,8 @@ const INITIAL_BACKOFF_MS = 50
 const MAX_BACKOFF_MS = 2000
 
 /** Returns the exponential backoff, before jitter, after `retryCount` earlier retries. */
-export function getBackoffMs(retryCount: number): number {
-  return Math.min(INITIAL_BACKOFF_MS * 2 ** retryCount, MAX_BACKOFF_MS)
+export function getBackoffMs(retryCount: number, maxMs: number = MAX_BACKOFF_MS): number {
+  return Math.min(INITIAL_BACKOFF_MS * 2 ** retryCount, maxMs)
 }
 
 /** Returns between half and all of `ms`, so that clients do not retry in lockstep. */

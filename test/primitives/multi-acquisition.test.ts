@@ -348,3 +348,55 @@ test('a try fails if its first lease expires, and a waiter starts over', async (
   await time.advance(5000)
   expect(waiting.value?.names).toEqual(['c', 'd'])
 })
+
+/** Creates a server that is too slow for a TTL of 2 s, until it has been idle for `restMs`. */
+function createCongestedWorld(restMs: number): World & { getIdleMs: () => number } {
+  let lastCommandAt = 0
+  let hasRecovered = false
+  const getIdleMs = (): number => world.time.now - lastCommandAt
+  const world = createWorld({
+    plan: () => {
+      hasRecovered ||= getIdleMs() > restMs
+      lastCommandAt = world.time.now
+      return hasRecovered ? LATENCY : { requestMs: 550, replyMs: 550 }
+    },
+  })
+  return { ...world, getIdleMs }
+}
+
+test('a call that keeps losing a lease backs off, so that its own load ends', async () => {
+  collectWarnings()
+  const { time, locks } = createCongestedWorld(3000)
+  const waiting = trackOutcome(locks.acquire(['a', 'b'], { ttl: '2s' }))
+  await time.advance(120_000)
+  expect(waiting.value?.names).toEqual(['a', 'b'])
+})
+
+test.for(['abort', 'close'])('%s ends the backoff of a call that starts over', async (action) => {
+  collectWarnings()
+  const { time, locks, getIdleMs } = createCongestedWorld(Infinity)
+  const controller = new AbortController()
+  const waiting = trackOutcome(locks.acquire(['a', 'b'], { ttl: '2s', signal: controller.signal }))
+  await time.advance(60_000)
+  while (time.now < 120_000 && getIdleMs() < 3000) await time.advance(100)
+  expect(getIdleMs()).toBeGreaterThanOrEqual(3000)
+  if (action === 'abort') controller.abort()
+  else void locks.close()
+  await time.advance(10)
+  expect(waiting.error).toMatchObject(
+    action === 'abort' ? { name: 'AbortError' } : { code: 'CLOSED' },
+  )
+})
+
+test('a call that backs off tries again before its wait ends', async () => {
+  collectWarnings()
+  for (let recoversAt = 60_000; recoversAt < 70_000; recoversAt += 1000) {
+    let latency = { requestMs: 550, replyMs: 550 }
+    const { time, locks } = createWorld({ plan: () => latency })
+    const waiting = trackOutcome(locks.acquire(['a', 'b'], { ttl: '2s', wait: recoversAt + 5000 }))
+    await time.advance(recoversAt)
+    latency = LATENCY
+    await time.advance(5000)
+    expect(waiting.value?.names, `recovery at ${recoversAt}`).toEqual(['a', 'b'])
+  }
+})
