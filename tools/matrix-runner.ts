@@ -8,7 +8,7 @@ import { tmpdir } from 'node:os'
 import { join, resolve } from 'node:path'
 import { setTimeout as sleep } from 'node:timers/promises'
 
-/** Has one line for each attempt, so that git can merge the results of several machines. */
+/** Has one line for each attempt in this clone, oldest first. */
 export const RESULTS_FILE = 'tools/matrix-results.jsonl'
 
 export interface Outcome {
@@ -119,20 +119,11 @@ function describeProblems(attempt: Attempt): string[] {
   ]
 }
 
-/** Returns the recorded attempts, oldest first. A merge can leave the lines in any order. */
+/** Returns the recorded attempts, oldest first. */
 export function readAttempts(root: string): Attempt[] {
   const file = join(root, RESULTS_FILE)
   const lines = existsSync(file) ? readFileSync(file, 'utf8').split('\n') : []
-  const attempts = lines.flatMap((line, index) =>
-    line.trim() ? parseAttempt(line, index + 1) : [],
-  )
-  // If the file was committed while a row ran, a merge can keep both its start and its result.
-  const finished = attempts.filter(({ seconds }) => seconds !== undefined)
-  const hasFinished = ({ row, startedAt }: Attempt): boolean =>
-    finished.some((each) => each.row === row && each.startedAt === startedAt)
-  return attempts
-    .filter((attempt) => attempt.seconds !== undefined || !hasFinished(attempt))
-    .sort((one, other) => Date.parse(one.startedAt) - Date.parse(other.startedAt))
+  return lines.flatMap((line, index) => (line.trim() ? parseAttempt(line, index + 1) : []))
 }
 
 /** Throws if the line is damaged, because skipping it could hide a failure. */
@@ -145,7 +136,7 @@ function parseAttempt(line: string, lineNumber: number): Attempt {
     // Reported below, with the line's number.
   }
   throw new Error(
-    `Line ${lineNumber} of ${RESULTS_FILE} is damaged. Restore it from git, or delete it and run its row with --again.`,
+    `Line ${lineNumber} of ${RESULTS_FILE} is damaged. Delete that line, and run its row with --again.`,
   )
 }
 

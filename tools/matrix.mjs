@@ -11,9 +11,8 @@
  *
  * One row runs at a time, and a second matrix on the same machine waits for the first one.
  *
- * Each attempt is recorded in tools/matrix-results.jsonl, with the git tree of src/. Commit that
- * file: a row that has passed is not rerun, in any clone, until src/ changes. After a change to the
- * tests or the dependencies, use --again.
+ * Each attempt is recorded in tools/matrix-results.jsonl, which git ignores. A row that has passed
+ * is not rerun until src/ changes. After a change to the tests or the dependencies, use --again.
  *
  * Each row picks a random seed, and keeps it until it passes. HOLDFAST_SEED sets the seed, and
  * implies --again.
@@ -338,19 +337,18 @@ async function runRow(name, seed) {
     : process.execPath
   const version = execFileSync(program, ['-v'], { encoding: 'utf8' }).trim()
   console.log(`\n== ${name}, on Node.js ${version}`)
-  // The results are committed, so they leave out the paths of this machine.
-  const servers = describeServers(rowEnv).map((line) => line.replace(/ \(.*\)/, ''))
+  const servers = describeServers(rowEnv)
   const versions = [`Node.js ${version}`, ...servers]
   const report = { versions, passedTests: 0, failures: [], retries: [] }
   const readLine = (line) => {
     console.log(line)
-    if (line.startsWith('FAILED ')) report.failures.push(line.replaceAll(root, ''))
-    if (line.startsWith('RETRIED ')) report.retries.push(line.replaceAll(root, ''))
+    if (line.startsWith('FAILED ')) report.failures.push(line)
+    if (line.startsWith('RETRIED ')) report.retries.push(line)
     report.passedTests += Number(/^(\d+) passed, \d+ failed$/.exec(line)?.[1] ?? 0)
   }
   for (const args of node ? [[], ['--all', ...files]] : [['--any', ...files]])
     if (!(await runTests(program, args, rowEnv, readLine))) return { result: 'failed', ...report }
-  // The tests of a missing server are skipped, and another machine must not rely on that run.
+  // The tests of a missing server are skipped, so the next run must repeat this row.
   const missing = servers.filter((line) => /not installed|a fallback/.test(line))
   for (const probe of probes)
     if (spawnSync(probe, { cwd: root, shell: true }).status !== 0)

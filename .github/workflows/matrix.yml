@@ -57,7 +57,6 @@ jobs:
           init-shell: none
       - run: git config --system --add safe.directory "$GITHUB_WORKSPACE"
       - run: npm ci
-      # Without --again, a row would be skipped if a local run has recorded a pass.
-      - run: npm run test:matrix -- --install --again "$ROW"
+      - run: npm run test:matrix -- --install "$ROW"
         env:
           ROW: ${{ matrix.row }}

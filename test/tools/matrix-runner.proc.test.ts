@@ -71,11 +71,9 @@ test('a failed row runs once, and its rerun keeps the seed and shows the failure
   })
 })
 
-test('a later failure overrides a pass, in whichever order a merge leaves them', async () => {
+test('a later failure overrides a pass', async () => {
   await run()
   expect(await run({ a: FAILED }, { isRepeating: true })).toEqual(ROWS)
-  const file = join(root, RESULTS_FILE)
-  writeFileSync(file, readFileSync(file, 'utf8').split('\n').toReversed().join('\n'))
   expect(getSummary().hasPassed).toBe(false)
   expect(await run()).toEqual(['a'])
 })
@@ -85,15 +83,13 @@ test('a repeated conformance case is shown although its row has passed', async (
   expect(getSummary().text).toContain('RETRIED a case')
 })
 
-test('another clone resumes the run, until src/ changes', async () => {
+test('the next run resumes, even after a commit, until src/ changes', async () => {
   await run({ c: { result: 'incomplete' } })
   expect(getSummary().hasPassed).toBe(false)
   writeFileSync(join(root, 'README.md'), '')
   git('add', '--all')
-  git('commit', '--message=results')
+  git('commit', '--message=docs')
   expect(readAttempts(root)[0]?.tree).toBe(git('rev-parse', 'HEAD:src').trim())
-  git('clone', '.', 'clone')
-  root = join(root, 'clone')
   expect(await run()).toEqual(['c'])
   changeSources()
   expect(getSummary().text).toContain('0 of 3 rows passed')
@@ -130,17 +126,7 @@ test('a second run waits for the first one, and resumes it after a crash', async
   expect(getSummary().text).toMatch(/^passed +b\n.* interrupted: /m)
 })
 
-test('a result counts although a merge puts the line of its start after it', async () => {
-  await run({ b: FAILED })
-  for (const { row, tree, startedAt, seed } of readAttempts(root)) {
-    const started = { row, result: 'interrupted', tree, startedAt, seed }
-    appendFileSync(join(root, RESULTS_FILE), `${JSON.stringify(started)}\n`)
-  }
-  expect(getSummary().text).not.toContain('interrupted')
-  expect(await run()).toEqual(['b'])
-})
-
-test.for(['{"row":"a","resu', '<<<<<<< HEAD', 'null', '{"row":"a","result":"failed"}'])(
+test.for(['{"row":"a","resu', 'null', '{"row":"a","result":"failed"}'])(
   'the damaged line %s is named, and never skipped',
   async (line) => {
     await run()
