@@ -4,6 +4,7 @@ import { existsSync, mkdtempSync, readFileSync, rmSync, writeFileSync } from 'no
 import { tmpdir } from 'node:os'
 import { join, resolve } from 'node:path'
 import { onTestFinished, vi } from 'vitest'
+import { readProcessTitle } from '../../../src/runtime/procfs.ts'
 import { until } from './until.ts'
 
 export { until }
@@ -176,12 +177,12 @@ export function isProcessRunning(pid: number): boolean {
   }
 }
 
-/** Returns the pid of a supervisor's watchdog. */
+/** Returns the pid of a supervisor's watchdog, or `undefined` while it has none. */
 export function findWatchdog(supervisorPid: number): number | undefined {
   const children = readFileSync(`/proc/${supervisorPid}/task/${supervisorPid}/children`, 'utf8')
-    .trim()
-    .split(' ')
+  // A child that has exited since it was listed has no title.
   return children
-    .map(Number)
-    .find((pid) => readFileSync(`/proc/${pid}/cmdline`, 'latin1').startsWith('holdfast-watchdog\0'))
+    .match(/\d+/g)
+    ?.map(Number)
+    .find((pid) => readProcessTitle(pid) === 'holdfast-watchdog')
 }
