@@ -9,8 +9,8 @@ import { getPrefixRange } from '../../src/backends/etcd/queue/keys.ts'
 import { createBackendForUrl } from '../../src/entries/connect.ts'
 import { decodeOwnerInfo } from '../../src/core/request/owner-info.ts'
 import { bindSecret, deriveOwnerToken } from '../../src/core/request/owner-token.ts'
-import { connect } from '../../src/index.ts'
 import type { StoredRecord } from '../../src/jobs/records.ts'
+import { connect } from '../harness/connect.ts'
 import type { BackendServer } from '../harness/helpers/backend-servers.ts'
 import { BACKEND_SERVERS } from '../harness/helpers/backend-servers.ts'
 import { closeAfterTest } from '../harness/helpers/cleanup.ts'
@@ -49,7 +49,7 @@ describe.each(BACKEND_SERVERS)('%s', (kind, start) => {
   afterAll(() => server.end())
 
   test.runIf(kind in LIST_STORED)('a token that matches no request stores nothing', async () => {
-    const locks = closeAfterTest(connect(server.url))
+    const locks = closeAfterTest(connect(server.url, { requestTimeoutMs: 20_000 }))
     await locks.acquire('taken', { detached: true, ttl: '10m' })
     const storedBefore = await LIST_STORED[kind]!(server.url)
     const token = `1.${'A'.repeat(22)}`
@@ -64,7 +64,7 @@ describe.each(BACKEND_SERVERS)('%s', (kind, start) => {
   })
 
   test('a token with altered digits neither extends nor ends its lease', async () => {
-    const locks = closeAfterTest(connect(server.url))
+    const locks = closeAfterTest(connect(server.url, { requestTimeoutMs: 20_000 }))
     const { token, fencingToken } = await locks.acquire('order', { detached: true, ttl: '10m' })
     for (const digits of [fencingToken + 1n, fencingToken - 1000n, 1n].filter(
       (each) => each > 0n && each !== fencingToken,
@@ -81,7 +81,7 @@ describe.each(BACKEND_SERVERS)('%s', (kind, start) => {
   })
 
   test("a token that imitates a job's record does not repeat the job", async () => {
-    const locks = closeAfterTest(connect(server.url))
+    const locks = closeAfterTest(connect(server.url, { requestTimeoutMs: 20_000 }))
     const job = locks.job('billing', DAILY, () => {})
     expect(await job.run()).toMatchObject({ status: 'ran' })
     const { inspect } = bindCommands(closeAfterTest(createBackendForUrl(server.url)))

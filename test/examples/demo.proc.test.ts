@@ -7,7 +7,7 @@ import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { pathToFileURL } from 'node:url'
 import { type TestContext, expect, test } from 'vitest'
-import { connect } from '../../src/index.ts'
+import { connect } from '../harness/connect.ts'
 import { STRIP_TYPES } from '../harness/helpers/strip-types.ts'
 import { Etcd } from '../harness/servers/etcd.ts'
 import { RedisServer } from '../harness/servers/redis.ts'
@@ -98,7 +98,7 @@ test.concurrent('leaves no process, file or lock behind after Ctrl-C', async (co
   const { code, stderr } = await demo.waitForCleanExit()
   expect(code).toBe(130)
   expect(stderr).not.toContain('failed')
-  const locks = connect(url)
+  const locks = connect(url, { requestTimeoutMs: 20_000 })
   context.onTestFinished(() => locks.close())
   const remaining = []
   for await (const lock of locks.admin.list()) remaining.push(lock)

@@ -1,7 +1,7 @@
 /** Detached leases across real processes, on every backend. */
 import { expect, test } from 'vitest'
-import { connect } from '../../src/index.ts'
 import { eventually } from '../harness/clocks/host-clock.ts'
+import { connect } from '../harness/connect.ts'
 import { BACKEND_SERVERS } from '../harness/helpers/backend-servers.ts'
 import { closeAfterTest } from '../harness/helpers/cleanup.ts'
 import { startWorkers } from '../harness/helpers/workers.ts'
@@ -11,7 +11,7 @@ test.for(BACKEND_SERVERS)(
   '%s: a detached lease outlives its killed owner, and one of the racing releases frees it',
   async ([, start]) => {
     const { url } = closeAfterTest(await start())
-    const locks = closeAfterTest(connect(url))
+    const locks = closeAfterTest(connect(url, { requestTimeoutMs: 20_000 }))
     const [owner, ...racers] = await startWorkers(3, url)
     const first = await locks.acquire('seat')
     const granted = owner!.evaluate(async (context) => {
