@@ -11,12 +11,8 @@ import { afterAll } from 'vitest'
 import { applyPatches } from '../../simulation/mutant.ts'
 import type { Patch } from '../../simulation/mutant.ts'
 
-/**
- * The commit that stands in for the last release until one exists. Until then, formats, rules and
- * functions may still change. If such a change fails a test here, set this to the commit that made
- * it.
- */
-const BASELINE_COMMIT = '64f66a21c379'
+/** The first release. If a test fails beside it, change the code and never this commit. */
+const BASELINE_COMMIT = '106a8da6da881bcd58dcab61b14518c6bd3c5c3a'
 
 const root = fileURLToPath(new URL('../../..', import.meta.url))
 
