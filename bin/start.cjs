@@ -14,7 +14,10 @@ if (existsSync(main)) {
   if (home) enableCompileCache?.(join(home, '.cache', 'holdfast'))
   require(main)
 } else {
-  process.stderr.write('holdfast is not built yet: run npm run build in its folder.\n')
+  const advice = existsSync(join(__dirname, '../src'))
+    ? 'run npm run build in its folder'
+    : 'install it again without --ignore-scripts, or from the tarball of npm pack'
+  process.stderr.write(`holdfast is not built yet: ${advice}.\n`)
   process.exitCode = 70
 }
 

@@ -1,14 +1,23 @@
 /**
  * Each way to install, build and test the package: in an empty directory outside the repository,
- * with only what the docs tell users to install. The quickest two are part of `npm run test:all`,
+ * with only what the docs tell users to install. The quickest ones are part of `npm run test:all`,
  * and `npm run test:matrix installed` runs all of them.
  */
 import { spawn } from 'node:child_process'
 import { once } from 'node:events'
-import { existsSync, mkdirSync, mkdtempSync, rmSync, writeFileSync } from 'node:fs'
+import {
+  cpSync,
+  existsSync,
+  mkdirSync,
+  mkdtempSync,
+  readFileSync,
+  rmSync,
+  writeFileSync,
+} from 'node:fs'
 import { tmpdir } from 'node:os'
 import { dirname, join } from 'node:path'
 import { createInterface } from 'node:readline'
+import { pathToFileURL } from 'node:url'
 import { afterAll, beforeAll, describe, expect, onTestFinished, test } from 'vitest'
 import { BACKEND_SERVERS } from '../harness/helpers/backend-servers.ts'
 import type { BackendServer } from '../harness/helpers/backend-servers.ts'
@@ -101,6 +110,71 @@ const main = async (url) => {
 }`
 const IMPORTS = `import { connect } from 'holdfast'${PROGRAM}`
 const REQUIRES = `const { connect } = require('holdfast')${PROGRAM}`
+
+/** Returns the URL of a repository with the files of this checkout, committed or not. */
+async function createRepository(): Promise<string> {
+  const directory = mkdtempSync(join(workDirectory, 'repository-'))
+  const git = (...args: readonly string[]): Promise<string> =>
+    run('.', {}, 'git', '--git-dir', directory, '--work-tree', '.', ...args)
+  await run(directory, {}, 'git', 'init', '--bare')
+  await git('add', '--all')
+  await git(
+    '-c',
+    'user.name=test',
+    '-c',
+    'user.email=test@example.com',
+    'commit',
+    '--no-gpg-sign',
+    '--no-verify',
+    '-m',
+    'test',
+  )
+  return `git+${pathToFileURL(directory).href}`
+}
+
+/** Installs holdfast alone into a new project, and returns npm's output, with that of any script. */
+async function installAndUse(source: string): Promise<string> {
+  const directory = mkdtempSync(join(workDirectory, 'alone-'))
+  writeFileSync(join(directory, 'package.json'), '{ "private": true }')
+  writeFileSync(join(directory, 'a.mjs'), `${IMPORTS}\nmain('memory:').then(console.log)`)
+  const output = await npmInstall(directory, '--foreground-scripts', '--no-update-notifier', source)
+  expect(await run(directory, {}, 'node', 'a.mjs')).toBe('it ran\n')
+  expect(await run(directory, {}, 'node_modules/.bin/holdfast', '--version')).toMatch(/^\d+\./)
+  expect(existsSync(join(directory, 'node_modules/holdfast/dist/index.d.ts'))).toBe(true)
+  return output
+}
+
+const ONLY_SUMMARY = /^\s*added \d+ packages in \w+\s*$/
+
+test('the tarball installs without a script or a warning', async () => {
+  expect(await installAndUse(tarball)).toMatch(ONLY_SUMMARY)
+})
+
+// npm installs the development dependencies, and builds the package.
+test('a git URL installs a built package, without a warning', { timeout: 600_000 }, async () => {
+  expect(await installAndUse(await createRepository())).toMatch(ONLY_SUMMARY)
+})
+
+test('npm ci in a clone leaves the build to the next command', async () => {
+  const directory = mkdtempSync(join(workDirectory, 'clone-'))
+  const readScripts = (file: string): object =>
+    (JSON.parse(readFileSync(file, 'utf8')) as { scripts: object }).scripts
+  const manifests = {
+    'package.json': {
+      workspaces: ['tools'],
+      scripts: { ...readScripts('package.json'), build: 'mkdir dist' },
+    },
+    'tools/package.json': { scripts: readScripts('tools/package.json') },
+  }
+  cpSync('tools/prepare.mjs', join(directory, 'tools/prepare.mjs'))
+  for (const [file, manifest] of Object.entries(manifests))
+    writeFileSync(join(directory, file), JSON.stringify(manifest))
+  await npmInstall(directory)
+  // This throws unless `npm install` has built.
+  rmSync(join(directory, 'dist'), { recursive: true })
+  await run(directory, {}, 'npm', 'ci', '--no-audit')
+  expect(existsSync(join(directory, 'dist'))).toBe(false)
+})
 
 test('esbuild: a program with Redis needs no other client', async () => {
   const code = `${IMPORTS}\nmain(process.argv[2]).then(console.log)`

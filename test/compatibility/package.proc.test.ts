@@ -1,6 +1,14 @@
 /** The package as a user gets it: packed, and installed into a project. */
 import { execFileSync, spawnSync } from 'node:child_process'
-import { mkdirSync, mkdtempSync, readFileSync, rmSync, symlinkSync, writeFileSync } from 'node:fs'
+import {
+  cpSync,
+  mkdirSync,
+  mkdtempSync,
+  readFileSync,
+  rmSync,
+  symlinkSync,
+  writeFileSync,
+} from 'node:fs'
 import { tmpdir } from 'node:os'
 import { join, resolve } from 'node:path'
 import { afterAll, beforeAll, describe, expect, onTestFinished, test } from 'vitest'
@@ -261,6 +269,18 @@ test('the three dependencies have caret ranges, and nothing installed has an ins
   expect(readFileSync(join(projectDirectory, 'package-lock.json'), 'utf8')).not.toContain(
     'hasInstallScript',
   )
+})
+
+test.each([
+  ['a clone', 'src', 'run npm run build'],
+  ['an installed package', 'docs', 'without --ignore-scripts'],
+])('the command of %s that is not built says what to do', (_, folder, advice) => {
+  const directory = mkdtempSync(join(projectDirectory, 'unbuilt-'))
+  cpSync('bin', join(directory, 'bin'), { recursive: true })
+  mkdirSync(join(directory, folder))
+  const { status, stderr } = spawnSync(process.execPath, [join(directory, 'bin/holdfast.cjs')])
+  expect(String(stderr)).toContain(advice)
+  expect(status).toBe(70)
 })
 
 const CLIENTS = [
