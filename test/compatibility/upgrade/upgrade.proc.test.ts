@@ -1,7 +1,7 @@
 /**
- * Two versions of holdfast share one queue: the last release with the current version, and the
- * current version with a simulated next one. `npm run test:matrix upgrade` tests all servers, with
- * a rolling deploy of six replicas. With `HOLDFAST_BEFORE=COMMIT`, that commit is the last release.
+ * Two versions of holdfast share one queue: each release of `versions.ts` with the current version,
+ * and the current version with a simulated next one. `npm run test:matrix upgrade` tests all
+ * servers, with a rolling deploy of six replicas.
  */
 import { execFile } from 'node:child_process'
 import { mkdtempSync, readFileSync, rmSync, writeFileSync } from 'node:fs'
@@ -44,17 +44,23 @@ import { RedisServer } from '../../harness/servers/redis.ts'
 import type { Worker } from '../../harness/helpers/workers.ts'
 import { startWorker, createTempDirectory } from '../../harness/helpers/workers.ts'
 import { AFTER_NEXT, NEXT } from './next.ts'
-import { checkOutLastRelease, createPatchedVersion } from './versions.ts'
+import { checkOutReleases, createPatchedVersion } from './versions.ts'
 import { createServerClock } from '../../harness/helpers/conformance/skip-time.ts'
 
-const lastRelease = checkOutLastRelease()
+const releases = checkOutReleases()
 const currentVersion = fileURLToPath(new URL('../../..', import.meta.url))
 const nextVersion = createPatchedVersion('next', NEXT)
 const versionAfterNext = createPatchedVersion('after next', AFTER_NEXT)
 
 type Pair = readonly [older: string, newer: string]
-const PAIRS: readonly (readonly [what: string, ...Pair])[] = [
-  ['the last release and the present version', lastRelease, currentVersion],
+type NamedPair = readonly [what: string, ...Pair]
+const RELEASE_PAIRS = releases.map(([name, root]): NamedPair => [
+  `${name} and the present version`,
+  root,
+  currentVersion,
+])
+const PAIRS: readonly NamedPair[] = [
+  ...RELEASE_PAIRS,
   ['the present version and the next one', currentVersion, nextVersion],
   [
     'the next version and the one after it, which writes another format',
@@ -234,7 +240,7 @@ describe.each(servers)('%s', (name, start) => {
   beforeAll(async () => void (server = await start()))
   afterAll(() => server.end())
 
-  test.each(IS_LONG ? PAIRS : PAIRS.slice(0, 2))(
+  test.each(IS_LONG ? PAIRS : PAIRS.slice(0, -1))(
     '%s work in one queue',
     async (_, older, newer) => {
       const url = server.url()
@@ -262,29 +268,26 @@ describe.each(servers)('%s', (name, start) => {
     }
   })
 
-  describe.each(IS_LONG ? PAIRS : PAIRS.slice(0, 1))(
-    '%s pass the conformance suite',
-    (_, ...roots) => {
-      const createFixture = async (): Promise<BackendFixture> => {
-        const versions = (await Promise.all(
-          roots.map((root) => load(root, 'entries/connect.ts')),
-        )) as (typeof connecting)[]
-        const url = server.url()
-        return createRealTimeFixture(() =>
-          alternateVersions(versions.map(({ createBackendForUrl }) => createBackendForUrl(url))),
-        )
-      }
-      const loadRuntime = async (root: string): Promise<runtime.Clocks> =>
-        ((await load(root, 'runtime/runtime.ts')) as typeof runtime).realRuntime
-      const serverClock = clocks[name]
-      const clock = serverClock && {
-        jump: (ms: number) => serverClock.jump(ms),
-        loadClientClocks: () =>
-          Promise.all([...new Set([...roots, currentVersion])].map(loadRuntime)),
-      }
-      describeConformance('when each request goes to the other one', createFixture, { clock })
-    },
-  )
+  describe.each(IS_LONG ? PAIRS : RELEASE_PAIRS)('%s pass the conformance suite', (_, ...roots) => {
+    const createFixture = async (): Promise<BackendFixture> => {
+      const versions = (await Promise.all(
+        roots.map((root) => load(root, 'entries/connect.ts')),
+      )) as (typeof connecting)[]
+      const url = server.url()
+      return createRealTimeFixture(() =>
+        alternateVersions(versions.map(({ createBackendForUrl }) => createBackendForUrl(url))),
+      )
+    }
+    const loadRuntime = async (root: string): Promise<runtime.Clocks> =>
+      ((await load(root, 'runtime/runtime.ts')) as typeof runtime).realRuntime
+    const serverClock = clocks[name]
+    const clock = serverClock && {
+      jump: (ms: number) => serverClock.jump(ms),
+      loadClientClocks: () =>
+        Promise.all([...new Set([...roots, currentVersion])].map(loadRuntime)),
+    }
+    describeConformance('when each request goes to the other one', createFixture, { clock })
+  })
 
   test('a version that is two formats away is rejected, and the error names the one to install first', async () => {
     const url = server.url()
@@ -513,33 +516,37 @@ const lines = fc.array(
   }),
 )
 
-test('file: the last release and this version compute the same results from a log, each by its own rules', async () => {
-  const replicas = await Promise.all(
-    [lastRelease, currentVersion].map(
-      async (root) => (await load(root, 'backends/file/replica.ts')) as { Replica: typeof Replica },
-    ),
-  )
-  fc.assert(
-    fc.property(lines, (log) => {
-      const [olderResult, newerResult] = replicas.map((module) => {
-        const replica = new module.Replica()
-        let elapsedMs = 0
-        return log.flatMap(({ advanceMs, ...line }) => {
-          elapsedMs += advanceMs
-          return replica.apply({
-            ...line,
-            now: { monotonicMs: 1000 + elapsedMs, wallMs: LOG_STARTED_AT + elapsedMs },
+test.each(RELEASE_PAIRS)(
+  'file: %s compute the same results from a log, each by its own rules',
+  async (_, ...roots) => {
+    const replicas = await Promise.all(
+      roots.map(
+        async (root) =>
+          (await load(root, 'backends/file/replica.ts')) as { Replica: typeof Replica },
+      ),
+    )
+    fc.assert(
+      fc.property(lines, (log) => {
+        const [olderResult, newerResult] = replicas.map((module) => {
+          const replica = new module.Replica()
+          let elapsedMs = 0
+          return log.flatMap(({ advanceMs, ...line }) => {
+            elapsedMs += advanceMs
+            return replica.apply({
+              ...line,
+              now: { monotonicMs: 1000 + elapsedMs, wallMs: LOG_STARTED_AT + elapsedMs },
+            })
           })
         })
-      })
-      const commonResults = newerResult!.map((result, index) =>
-        olderResult![index] === undefined ? undefined : result,
-      )
-      expect(commonResults).toEqual(olderResult)
-    }),
-    { numRuns: 1000 * RUN_MULTIPLIER },
-  )
-})
+        const commonResults = newerResult!.map((result, index) =>
+          olderResult![index] === undefined ? undefined : result,
+        )
+        expect(commonResults).toEqual(olderResult)
+      }),
+      { numRuns: 1000 * RUN_MULTIPLIER },
+    )
+  },
+)
 
 test('file, mysql, mongodb: this version keeps the fields that a later one has added, wherever they are', () => {
   const replica = new Replica()
@@ -567,10 +574,7 @@ test('file, mysql, mongodb: this version keeps the fields that a later one has a
   expect(new Replica(state).dump()).toEqual(state)
 })
 
-test.each([
-  ['the last release', lastRelease],
-  ['the next version', nextVersion],
-])(
+test.each([...releases, ['the next version', nextVersion] as const])(
   'one process has this version and %s, and each knows under which of its locks a function runs',
   async (_, root) => {
     const [current, newer] = await Promise.all([currentVersion, root].map(connectVersion))

@@ -1,9 +1,17 @@
 /**
- * The versions that the current one must interoperate with: an older one from git, and later ones
+ * The versions that the current one must interoperate with: older ones from git, and later ones
  * simulated by patches. All run from source.
  */
 import { execFileSync } from 'node:child_process'
-import { cpSync, mkdirSync, mkdtempSync, rmSync, symlinkSync, writeFileSync } from 'node:fs'
+import {
+  cpSync,
+  existsSync,
+  mkdirSync,
+  mkdtempSync,
+  rmSync,
+  symlinkSync,
+  writeFileSync,
+} from 'node:fs'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { fileURLToPath } from 'node:url'
@@ -20,24 +28,40 @@ function git(...args: string[]): Buffer {
   return execFileSync('git', args, { cwd: root, maxBuffer: 2 ** 28 })
 }
 
-/** Returns the directory of the last release, or of the commit in `HOLDFAST_BEFORE`. */
+/** Returns the directory of the baseline, which no tag and no setting replaces. */
 export function checkOutLastRelease(): string {
-  const requestedCommit = process.env['HOLDFAST_BEFORE']
   try {
-    // Skip the tag that is being released, and sort a prerelease before its final version.
-    const earlierTags = ['--merged', 'HEAD', '--no-contains', 'HEAD', '--list', 'v*']
-    const [release] = git('-c', 'versionsort.suffix=-', 'tag', ...earlierTags, '--sort=-v:refname')
-      .toString()
-      .split('\n')
-    const source = git('archive', requestedCommit || release || BASELINE_COMMIT, 'src')
-    const folder = createVersionFolder()
-    execFileSync('tar', ['-x', '-C', folder], { input: source })
-    return folder
+    return checkOut(BASELINE_COMMIT)
   } catch (error) {
-    if (requestedCommit || process.env['HOLDFAST_REQUIRE_ALL'] === '1') throw error
-    console.warn('this copy has no history of git, so the last release is not tested')
+    if (process.env['HOLDFAST_REQUIRE_ALL'] === '1') throw error
+    console.warn('this copy lacks the history of git, so the baseline is not tested')
     return createPatchedVersion('the same', [])
   }
+}
+
+/**
+ * Returns the name and the directory of each release to test beside: always the baseline, and also
+ * the commit in `HOLDFAST_BEFORE`, or else the last release tag.
+ */
+export function checkOutReleases(): (readonly [name: string, directory: string])[] {
+  const baseline = ['the baseline', checkOutLastRelease()] as const
+  const later = process.env['HOLDFAST_BEFORE'] || findLastTag()
+  return later ? [baseline, [later, checkOut(later)]] : [baseline]
+}
+
+function findLastTag(): string | undefined {
+  if (!existsSync(join(root, '.git'))) return undefined
+  // Skip the tag that is being released, and sort a prerelease before its final version.
+  const earlierTags = ['--merged', 'HEAD', '--no-contains', 'HEAD', '--list', 'v*']
+  const tags = git('-c', 'versionsort.suffix=-', 'tag', ...earlierTags, '--sort=-v:refname')
+  return tags.toString().split('\n')[0]
+}
+
+function checkOut(commit: string): string {
+  const source = git('archive', commit, 'src')
+  const folder = createVersionFolder()
+  execFileSync('tar', ['-x', '-C', folder], { input: source })
+  return folder
 }
 
 /** Returns a directory with the current version and these patches applied. */
