@@ -108,8 +108,8 @@ export interface PollOptions {
   readonly signal: AbortSignal | undefined
   /** Whether to also poll when the backend reports that the holders may have changed. */
   readonly isWatching?: boolean
-  /** Whether to ignore transient errors before the first reply, too. */
-  readonly waitsForServer?: boolean
+  /** Receives the error of each failed poll. If it is set, no error ends the iteration. */
+  readonly onError?: (error: unknown) => void
 }
 
 /**
@@ -120,12 +120,13 @@ export async function* pollQueueSnapshots(
   client: Client,
   name: string,
   queue: string,
-  { signal, isWatching = false, waitsForServer = false }: PollOptions,
+  { signal, isWatching = false, onError }: PollOptions,
 ): AsyncGenerator<QueueSnapshot | undefined> {
   if (client.shutdown.isClosed) throw new ClosedError(name)
   let hasReplied = false
-  const ignoreTransientError = (error: unknown): undefined => {
-    if (!(hasReplied || waitsForServer) || isPermanentError(error, true)) throw error
+  const handleError = (error: unknown): undefined => {
+    if (onError) onError(error)
+    else if (!hasReplied || isPermanentError(error, true)) throw error
   }
   const isStopped = (): boolean => signal?.aborted === true || client.shutdown.isClosed
   /** Interrupts the poll or sleep that the loop is awaiting. */
@@ -145,10 +146,10 @@ export async function* pollQueueSnapshots(
     signal?.addEventListener('abort', stop)
     while (!isStopped()) {
       isStale = false
-      const retry: RetryLimit = hasReplied || waitsForServer ? FAIL_FAST : { signal }
+      const retry: RetryLimit = hasReplied || onError ? FAIL_FAST : { signal }
       const poll = inspectQueue(client, name, queue, 0, { retry }).then(
         (snapshot) => ({ snapshot }),
-        ignoreTransientError,
+        handleError,
       )
       const reply = await new Promise<Awaited<typeof poll>>((resolve, reject) => {
         interrupt = () => resolve(undefined)

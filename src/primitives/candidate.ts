@@ -75,9 +75,10 @@ export interface Candidate {
    */
   readonly isLeader: boolean
   /**
-   * Resolves when the campaign was stopped or replaced, and its last term is released. Rejects with
-   * a permanent error of the server, or the error of `onStoppedLeading`. That error is also emitted
-   * as the warning `HOLDFAST_CAMPAIGN_FAILED`, and never causes an unhandled rejection.
+   * Resolves when the campaign was stopped or replaced, and its last term is released. Rejects if
+   * the server refuses the campaign at its start, as with a wrong password, or if `onStoppedLeading`
+   * throws. That error is also emitted as the warning `HOLDFAST_CAMPAIGN_FAILED`, and never causes
+   * an unhandled rejection.
    */
   readonly done: Promise<void>
   /**
@@ -142,7 +143,7 @@ function createCampaignTask(
   const errors: unknown[] = []
 
   function fail(error: unknown): void {
-    // The campaign and its observer usually get the same error from the server.
+    // On a closed client, the campaign and its observer get the same error.
     const message = formatError(error)
     if (errors.some((earlier) => formatError(earlier) === message)) return
     errors.push(error)

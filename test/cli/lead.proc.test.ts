@@ -3,6 +3,7 @@ import { existsSync } from 'node:fs'
 import { expect, test } from 'vitest'
 import { connect } from '../../src/index.ts'
 import { closeAfterTest } from '../harness/helpers/cleanup.ts'
+import { sendCommand } from '../harness/servers/redis-groups.ts'
 import { RedisServer } from '../harness/servers/redis.ts'
 import type { CliProcess } from '../harness/helpers/cli.ts'
 import { CliSandbox, until } from '../harness/helpers/cli.ts'
@@ -126,4 +127,21 @@ test('a force-released candidate campaigns again', async () => {
   )
   expect(requeuedToken).toBeGreaterThan(removedToken)
   await locks.close()
+})
+
+test('a leader and a follower outlast denied commands, which end a new candidate', async () => {
+  const server = closeAfterTest(await RedisServer.start())
+  const sandbox = new CliSandbox(server.url)
+  const leader = startCandidate(sandbox, 'first', LEADER_SCRIPT, '--ttl', '5s')
+  await until(() => readLog(sandbox) === 'first leads\n', 'a leader')
+  const follower = startCandidate(sandbox, 'second', LEADER_SCRIPT)
+  await follower.waitForStderr(/waiting for job: 1st of 1/)
+
+  await sendCommand(server.port, 'ACL', 'SETUSER', 'default', '-@scripting')
+  expect(await startCandidate(sandbox, 'third', LEADER_SCRIPT).ended).toMatchObject({ code: 77 })
+  for (const candidate of [leader, follower])
+    await candidate.waitForStderr(/campaigning again after an error: .*NOPERM/)
+  const logDuringDenial = readLog(sandbox)
+  await sendCommand(server.port, 'ACL', 'SETUSER', 'default', '+@all')
+  await until(() => readLog(sandbox).slice(logDuringDenial.length).includes('leads'), 'a leader')
 })

@@ -370,7 +370,7 @@ test('a rejected token fails the term if the server still confirms it', async ()
   expect([log, candidate.isLeader]).toEqual([['one stopped: STOPPED'], true])
 })
 
-test('a permanent error of the server rejects done, with one warning', async () => {
+test('an error of the server at the start rejects done, with one warning', async () => {
   const warnings = collectWarnings()
   const world = createWorld({
     plan: () => ({ fail: new BackendError('PERMISSION_DENIED', 'denied') }),

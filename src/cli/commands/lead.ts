@@ -2,7 +2,10 @@
 import { setTimeout as sleep } from 'node:timers/promises'
 import { stripControlChars } from '../../util/format.ts'
 import { getErrorCode } from '../../util/error-info.ts'
+import { WarningLimiter } from '../../util/warning-limiter.ts'
 import { realRuntime } from '../../runtime/runtime.ts'
+import { shouldRetryCampaign } from '../../primitives/should-retry-campaign.ts'
+import { subscribe } from '../../telemetry/subscribe.ts'
 import type { CliCommand } from '../args.ts'
 import { COMMON_OPTIONS, DURATION_HELP, defineCommand } from '../args.ts'
 import { closeClient, warnIfDefaultBackend } from '../open-client.ts'
@@ -26,7 +29,7 @@ export const lead: CliCommand = defineCommand({
   summary: 'run a command on one leader',
   description: [
     'Run the command while this process is the leader of the election NAME. Candidates that use the same server elect one leader. Without --url or HOLDFAST_URL, each machine elects its own.',
-    'If leadership is lost, holdfast terminates the command before another candidate can be elected. After the command exits, or is terminated by --max-hold, holdfast campaigns again. After TERM or INT, it waits for the command to exit, hands over and exits.',
+    'If leadership is lost, holdfast terminates the command before another candidate can be elected. After the command exits, or is terminated by --max-hold, holdfast campaigns again. Once it has joined the election, it also outlasts any error of the server. After TERM or INT, it waits for the command to exit, hands over and exits.',
     CHILD_ENV_HELP_TEXT,
     QUIET_HELP_TEXT,
     DURATION_HELP,
@@ -45,12 +48,24 @@ export const lead: CliCommand = defineCommand({
     warnIfDefaultBackend(url, true)
     const { locks, signalHandler } = task
     const election = locks.election(task.lockName)
+    let hasJoined = false
+    const markJoined = (): void => void (hasJoined = true)
+    const unsubscribe = subscribe('holdfast:queued', markJoined)
+    const limiter = new WarningLimiter(realRuntime)
+    const handleError = (error: unknown): ExitStatus => {
+      if (signalHandler.terminationSignal || !shouldRetryCampaign(error, hasJoined))
+        return logTransientErrorOrThrow(task, error)
+      if (limiter.claim(error.code)) logInfo(`campaigning again after an error: ${error.message}`)
+      return { code: getExitCode(error) }
+    }
     try {
       for (;;) {
         const startedAt = realRuntime.monotonicMs()
-        const status = await runUnderLock(task, async () => ({
-          lease: await election.acquire({ wait: Infinity, signal: signalHandler.abortSignal }),
-        })).catch((error: unknown) => logTransientErrorOrThrow(task, error))
+        const status = await runUnderLock(task, async () => {
+          const lease = await election.acquire({ wait: Infinity, signal: signalHandler.abortSignal })
+          markJoined()
+          return { lease }
+        }).catch(handleError)
         if (signalHandler.terminationSignal) return status
         const cause = 'code' in status ? status.code : status.signal
         logDebug(`"${stripControlChars(task.lockName)}": the term ended (${cause})`)
@@ -63,12 +78,13 @@ export const lead: CliCommand = defineCommand({
         if (signalHandler.terminationSignal) return { signal: signalHandler.terminationSignal }
       }
     } finally {
+      unsubscribe()
       await closeClient(locks, signalHandler)
     }
   },
 })
 
-/** Logs a lost lease, an outage or a force release. Rethrows errors that a retry cannot fix. */
+/** Logs a lost lease, an outage or a force release. Rethrows any other error. */
 function logTransientErrorOrThrow({ lockName, signalHandler }: Task, error: unknown): ExitStatus {
   const code = getExitCode(error)
   const isForceReleased = getErrorCode(error) === 'FORCE_RELEASED'

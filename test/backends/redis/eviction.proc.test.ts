@@ -91,6 +91,22 @@ test('a waiter is refused too, when the policy changes', async () => {
   expect(await waiter).toBe(REFUSED)
 })
 
+test('a campaign outlasts the refusal, and leads once the policy is corrected', async () => {
+  const server = await startServer('noeviction')
+  const warnings: string[] = []
+  const locks = open(server.url, { logger: { warn: (text) => warnings.push(text), debug() {} } })
+  const election = locks.election('a')
+  const rival = await election.acquire()
+  const candidate = election.campaign({ onStartedLeading() {} })
+  const readWaiters = async () => (await locks.admin.inspect('a', { kind: 'election' }))?.waiters
+  await expect.poll(readWaiters).toHaveLength(1)
+  await configure(server)
+  await until(() => warnings.some((text) => /CAMPAIGN_.*can evict/.test(text)), 'the refusal')
+  await rival.release()
+  await configure(server, 'noeviction')
+  await Promise.race([until(() => candidate.isLeader, 'a term'), candidate.done])
+})
+
 test('a refused client does not make a lock look busy', async () => {
   const server = await startServer()
   const locks = open(server.url)
