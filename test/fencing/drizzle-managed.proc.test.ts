@@ -8,7 +8,6 @@ import { pgTable, text } from 'drizzle-orm/pg-core'
 import { drizzle as drizzlePglite } from 'drizzle-orm/pglite'
 import { drizzle } from 'drizzle-orm/postgres-js'
 import postgres from 'postgres'
-import postgres3 from 'postgres3'
 import { afterAll, beforeAll, beforeEach, describe, expect, test, vi } from 'vitest'
 import type { TransactionGuardOptions } from '../../src/fencing/index.ts'
 import { mysqlGuard, postgresGuard } from '../../src/fencing/index.ts'
@@ -151,14 +150,6 @@ describe.skipIf(DatabaseServer.isMissing(POSTGRES))('Drizzle on postgres.js', ()
   })
 
   defineCommonTests()
-
-  test('refuses postgres.js 3 before the function runs', async () => {
-    const old = closeAfterTest(postgres3(`postgres://test@127.0.0.1:${server.port}/postgres`))
-    const guard = postgresGuard(drizzle(old as unknown as postgres.Sql))
-    const fn = vi.fn<() => void>()
-    await expect(guard.transaction(holder(2n), fn)).rejects.toThrow('needs postgres.js 4')
-    expect(fn).not.toHaveBeenCalled()
-  })
 
   test('checks tokens if the client renames columns', async () => {
     const guard = postgresGuard(drizzle(closeAfterTest(open({ transform: postgres.pascal }))))

@@ -62,7 +62,10 @@ export const lead: CliCommand = defineCommand({
       for (;;) {
         const startedAt = realRuntime.monotonicMs()
         const status = await runUnderLock(task, async () => {
-          const lease = await election.acquire({ wait: Infinity, signal: signalHandler.abortSignal })
+          const lease = await election.acquire({
+            wait: Infinity,
+            signal: signalHandler.abortSignal,
+          })
           markJoined()
           return { lease }
         }).catch(handleError)

@@ -4,6 +4,7 @@ import type { SqlRows } from '../../sql.ts'
 import type { ServerDialect } from '../dialects.ts'
 import { TRANSACTION_DIALECTS } from '../dialects.ts'
 import type { Adapter } from './adapter.ts'
+import { queryUnlessPostgresJs3 } from './postgres-js-3.ts'
 
 /**
  * Lets {@link postgresGuard} or {@link mysqlGuard} use an SQL client that is not built in, such as
@@ -66,8 +67,10 @@ export function adaptCustom(dialect: ServerDialect, adapter: SqlAdapter<object>)
     transact: (use, gate) =>
       adapter.transact((tx) =>
         use({
-          query: async (sql, params) =>
-            lowerCaseColumns(await adapter.query(tx, inlineParams(dialect, sql, params))),
+          async query(sql, params) {
+            const text = inlineParams(dialect, sql, params)
+            return lowerCaseColumns(await queryUnlessPostgresJs3(tx, () => adapter.query(tx, text)))
+          },
           async lend(fn) {
             const result = await fn(gate.wrapUnknown(tx))
             // postgres.js runs an array of lazy queries that the function returns.
