@@ -89,5 +89,6 @@ export function connectWithTimeouts(limits: InternalLimits, ...args: ConnectArgu
 export function createBackendForUrl(
   url: string | undefined = getDefaultUrl(ALL_BACKENDS),
 ): Backend {
-  return createBackendForTarget(ALL_BACKENDS, url, {})
+  // The CLI takes full names, so the application's own schema needs no prefix here.
+  return createBackendForTarget(ALL_BACKENDS, url, { prefix: '' })
 }

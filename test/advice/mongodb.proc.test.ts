@@ -2,6 +2,7 @@
 import { setTimeout as sleep } from 'node:timers/promises'
 import { MongoClient } from 'mongodb'
 import { describe, expect, test } from 'vitest'
+import { connect } from '../harness/connect.ts'
 import { TcpProxy } from '../harness/proxies/tcp-proxy.ts'
 import { commandMongodb } from '../harness/servers/admin.ts'
 import type { ServerSpec } from '../harness/servers/database.ts'
@@ -46,7 +47,8 @@ describe.skipIf(DatabaseServer.isMissing(SINGLE_MONGODB)).concurrent('mongodb', 
       context.onTestFinished(() => client.close())
       const advisedUrl = `${url}${options.dbName ?? defaultName}?${parameter}`
       const tryAcquire = () => withLocks(advisedUrl, (locks) => locks.tryAcquire('a'))
-      expect(await withLocks(client, (locks) => locks.run('a', tryAcquire))).toBeUndefined()
+      await using locks = connect(client, { prefix: '', requestTimeoutMs: 20_000 })
+      expect(await locks.run('a', tryAcquire)).toBeUndefined()
       await expectLock(advisedUrl)
     }
   })

@@ -116,7 +116,7 @@ describe.skipIf(DatabaseServer.isMissing(POSTGRES))('postgres', () => {
   test('a pooler', async ({ skip }) => {
     skip(DatabaseServer.isMissing(pgbouncer(0)))
     const url = urlForPort(closeAfterTest(await DatabaseServer.start(pgbouncer(server.port))).port)
-    const query = '?options=-c%20search_path%3Dshop'
+    const query = '?options=-c%20search_path%3Dpublic'
     await readError(url + query, 'remove it, or connect without the pooler')
     await expectLock(url)
     await expectLock(serverUrl(query))

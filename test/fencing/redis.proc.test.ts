@@ -71,7 +71,7 @@ test.each([
   "%s: the client's keyPrefix applies to the data and to its stored tokens",
   async (_, keyPrefix, open) => {
     const client = await ioRedis(open({ keyPrefix }))
-    const lease = await closeAfterTest(connect(client)).acquire('mine')
+    const lease = await closeAfterTest(connect(client, { prefix: '' })).acquire('mine')
     await redisGuard(client).set(lease, 'mine', 'x')
     const unprefixedClient = await ioRedis(open({}))
     expect(await unprefixedClient.get(`${keyPrefix}mine`)).toBe('x')

@@ -1,7 +1,12 @@
+import type { MongoClient } from 'mongodb'
+import { BackendError } from '../../errors.ts'
+import type { ApplicationNamespace } from '../shared/application-namespace.ts'
+import { checkApplicationNamespace } from '../shared/application-namespace.ts'
 import type { BackendDefinition } from '../shared/backend-definition.ts'
 import { CAS_CLAIM_TIMEOUT_MS } from '../shared/cas-claim-timeout.ts'
 import { LazyBackend } from '../shared/lazy.ts'
 import { diagnoseCertificateCheck } from '../shared/parse-url.ts'
+import { hasDefaultDatabase } from './driver-internals.ts'
 import type { MongoLike } from './index.ts'
 import { findCollectionName, normalizeMongoUrl } from './url.ts'
 
@@ -30,10 +35,40 @@ export const MONGODB: BackendDefinition = {
     )
     return new LazyBackend('mongodb', load, POLICY, diagnostics)
   },
-  fromClient(client, { log }) {
+  fromClient(client, { prefix, log }) {
     if (!('startSession' in client)) return undefined
+    if (isDriverClient(client)) {
+      rejectMongooseClient(client)
+      checkApplicationNamespace('mongodb', findMissingDatabase(client), prefix)
+    }
     const load = async () =>
       (await import('./index.ts')).createMongoBackendFromClient(client as MongoLike, log)
     return new LazyBackend('mongodb', load, POLICY)
   },
+}
+
+/** False for Mongoose and its connections, which know their database, and for drivers before 4. */
+function isDriverClient(client: object): client is MongoClient {
+  return !('connection' in client || 'getClient' in client) && 'options' in client
+}
+
+/** Mongoose keeps its option `dbName` from its client, which would lock in another database. */
+function rejectMongooseClient({ options: { driverInfo, dbName } }: MongoClient): void {
+  if (!driverInfo?.name?.includes('Mongoose')) return
+  throw new BackendError(
+    'INVALID_CONFIG',
+    "mongodb: a client from Mongoose's getClient() hides the database of its connection; pass the connection to connect. " +
+      `Existing locks are in the database '${dbName}'. If the connection has another dbName, stop the old processes first, ` +
+      `or pass connection.useDb('${dbName}'), which keeps the locks where they are`,
+  )
+}
+
+/** With a client that has no database, the application names one in each call of `db()`. */
+function findMissingDatabase(client: MongoClient): ApplicationNamespace | undefined {
+  if (!hasDefaultDatabase(client)) return undefined
+  return {
+    description: "the client's URL names no database, and the name in client.db()",
+    hasLockNamespace: false,
+    caution: "Adding a database to the URL moves the locks out of 'test', and needs the same stop",
+  }
 }

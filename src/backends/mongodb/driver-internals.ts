@@ -8,8 +8,11 @@ export interface MongodbInternals {
    * Has the parsed options that a client reads when it connects. The constructor does not accept
    * parsed options, so a copy of the application's client gets them here. If it is missing, or
    * writing to it has no effect, the application's client is refused.
+   *
+   * Also has the client's URL. If that is missing, a client for the database `test` counts as one
+   * without a database, and needs the option `prefix`.
    */
-  readonly s?: { readonly options?: object }
+  readonly s?: { readonly options?: object; readonly url?: string }
   /**
    * Owns the connections of an open client. If it is missing, a change stream can stay on the
    * server after an outage, and a silent server delays the exit by a minute. Also, once the
@@ -43,6 +46,12 @@ export function copyClient(appClient: MongoClient, overrides: MongoClientOptions
 /** Returns `undefined` if the client is closed, or has never connected. */
 export function getTopology(client: MongoClient): MongodbInternals['topology'] {
   return (client as MongodbInternals).topology
+}
+
+/** Whether the client has the driver's default database, because its URL names none. */
+export function hasDefaultDatabase(client: MongoClient): boolean {
+  const url = (client as MongodbInternals).s?.url ?? ''
+  return client.options.dbName === 'test' && !/^[^?]*\/\/[^/?]*\/[^?]/.test(url)
 }
 
 function formatLocation({ options }: MongoClient): string {

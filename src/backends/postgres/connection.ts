@@ -31,11 +31,9 @@ import type {
   PostgresLike,
 } from './client.ts'
 import { UNCONFIRMED_COMMIT_MESSAGE, toPostgresBackendError } from './errors.ts'
-import type { PostgresJsInternals } from './postgres-js.ts'
 import { openPostgresJs, readPostgresJsLocation } from './postgres-js.ts'
 import { assertWritable, isReadOnlyError } from './primary.ts'
 import type { PostgresLocation } from './url.ts'
-import { findSchemaName } from './url.ts'
 
 /** Opens a connection. Aborting `closing` closes it, even while it is still connecting. */
 export type ConnectionOpener = (
@@ -63,6 +61,8 @@ export interface PgInternals {
   readonly options: {
     readonly connectionString?: string
     readonly host?: string
+    /** The startup options, such as `-c search_path=shop`. */
+    readonly options?: string
     readonly password?: unknown
   }
   /**
@@ -101,18 +101,6 @@ interface PgClient extends Omit<PgInternals, PoolMember> {
   on(event: 'error', listener: (error: Error) => void): unknown
   on(event: 'end', listener: () => void): unknown
   on(event: 'notice', listener: (notice: { routine?: string | undefined }) => void): unknown
-}
-
-/**
- * Returns the `lockSchema` in the URL of the application's client. The drivers do not know that
- * parameter, but their clients must exclude those that connect with the same URL.
- */
-export function findClientSchemaName(client: PostgresLike): string | undefined {
-  const { options } = client as Partial<PgInternals & PostgresJsInternals>
-  const { connectionString, connection } = { ...options }
-  return findSchemaName(
-    connectionString ?? `postgres://?${String(new URLSearchParams(connection))}`,
-  )
 }
 
 /**

@@ -1,15 +1,18 @@
+import { checkApplicationNamespace } from '../shared/application-namespace.ts'
 import type { BackendDefinition } from '../shared/backend-definition.ts'
 import { poolRequiredError } from '../shared/backend-definition.ts'
 import { LazyBackend } from '../shared/lazy.ts'
 import { diagnoseCertificateCheck } from '../shared/parse-url.ts'
+import { findApplicationSchema } from './application-schema.ts'
 import type { PostgresLike } from './index.ts'
 import { NO_VERIFY, parsePostgresUrl } from './url.ts'
 
 export const POSTGRES: BackendDefinition = {
   kind: 'postgres',
   drivers: ['pg', 'postgres.js', 'PGlite'],
-  fromUrl(url, { requestTimeoutMs, log }) {
+  fromUrl(url, { requestTimeoutMs, prefix, log }) {
     const location = parsePostgresUrl(url)
+    checkApplicationNamespace('postgres', findApplicationSchema(url), prefix)
     const load = async () =>
       (await import('./index.ts')).createPostgresBackendForLocation(location, requestTimeoutMs, log)
     const diagnostics = diagnoseCertificateCheck(
@@ -18,7 +21,7 @@ export const POSTGRES: BackendDefinition = {
     )
     return new LazyBackend('postgres', load, undefined, diagnostics)
   },
-  fromClient(client, { log }) {
+  fromClient(client, { prefix, log }) {
     const isSupported =
       'unsafe' in client || ('exec' in client && 'listen' in client) || 'totalCount' in client
     if (!isSupported) {
@@ -26,6 +29,7 @@ export const POSTGRES: BackendDefinition = {
       if ('escapeLiteral' in client) throw poolRequiredError('client of pg')
       return undefined
     }
+    checkApplicationNamespace('postgres', findApplicationSchema(client as PostgresLike), prefix)
     return new LazyBackend('postgres', async () =>
       (await import('./index.ts')).createPostgresBackend(client as PostgresLike, log),
     )

@@ -1,10 +1,19 @@
 import { ArgumentRangeError, ArgumentTypeError } from '../../errors.ts'
 import { describeValue } from '../../util/format.ts'
+import type { ApplicationNamespace } from '../shared/application-namespace.ts'
+import { checkApplicationNamespace } from '../shared/application-namespace.ts'
 import type { BackendDefinition, BackendSettings } from '../shared/backend-definition.ts'
 import { LazyBackend } from '../shared/lazy.ts'
 import { diagnoseCertificateCheck } from '../shared/parse-url.ts'
+import { readKeyOptions } from './drivers/key-options.ts'
 import type { RedisLike, RedisOptions } from './index.ts'
-import { MAX_REPLICAS, PLAIN_KEYS_ADVICE, isPlainKeyPattern, parseRedisUrl } from './url.ts'
+import {
+  MAX_REPLICAS,
+  PLAIN_KEYS_ADVICE,
+  isPlainKeyPattern,
+  parseKeySettings,
+  parseRedisUrl,
+} from './url.ts'
 
 export const REDIS: BackendDefinition = {
   kind: 'redis',
@@ -22,10 +31,20 @@ export const REDIS: BackendDefinition = {
   fromClient(client, { log, ...settings }) {
     if (!('evalsha' in client || 'evalSha' in client)) return undefined
     const options = parseOptions(settings)
+    checkApplicationNamespace('redis', findClientKeyPrefix(client), settings.prefix)
     return new LazyBackend('redis', async () =>
       (await import('./index.ts')).redis(client as RedisLike, options, log),
     )
   },
+}
+
+function findClientKeyPrefix(client: object): ApplicationNamespace | undefined {
+  const { urls, clientKeyPrefix } = readKeyOptions(client)
+  if (!clientKeyPrefix) return undefined
+  return {
+    description: `the client's keyPrefix ${describeValue(clientKeyPrefix)}`,
+    hasLockNamespace: parseKeySettings(urls).keyPrefix !== undefined,
+  }
 }
 
 /** Leaves out what is not set, so that the parameters of a URL apply. */

@@ -22,6 +22,7 @@ const CHECKS = {
     const client = new MongoClient(url, { appName: 'shop', maxPoolSize: 1 })
     const { options } = copyClient(client, { maxPoolSize: 7 })
     expect(options).toMatchObject({ appName: 'shop', maxPoolSize: 7 })
+    expect((client as MongodbInternals).s?.url).toBe(url)
     expect(await tryLock(client, 'copied')).toBeTruthy()
     expect(await tryLock(url, 'copied')).toBeFalsy()
   },

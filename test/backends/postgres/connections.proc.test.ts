@@ -196,7 +196,7 @@ describe.skipIf(isMissing)('postgres', () => {
       const bouncer = closeAfterTest(await DatabaseServer.start(pgbouncer(server.port)))
       const url = urlForPort(bouncer.port)
       for (const target of [
-        `${url}?options=-c%20search_path%3Dshop`,
+        `${url}?options=-c%20search_path%3Dpublic`,
         url.replace(/postgres$/, 'nowhere'),
       ]) {
         const locks = closeAfterTest(connect(target))

@@ -102,7 +102,7 @@ test.each(Object.keys(CLIENTS))(
     const getListenerCounts = (): unknown[] =>
       client.eventNames().map((name) => [name, client.listenerCount(name)])
     const listenersBefore = getListenerCounts()
-    const locks = connect(client)
+    const locks = connect(client, { prefix: '' })
     const first = await locks.acquire('x')
     expect(await locks.tryAcquire('x')).toBeUndefined()
     const second = locks.acquire('x')
@@ -148,10 +148,11 @@ async function inCluster(
 }
 
 test.each(Object.keys(PREFIXED_CLIENTS))(
-  '%s with a keyPrefix shares its locks with clients that have none',
+  "%s with a keyPrefix and prefix: '' shares its locks with clients that have none",
   async (name) => {
     const [client, url] = await PREFIXED_CLIENTS[name]!()
-    const [locks, otherLocks] = [closeAfterTest(connect(client)), closeAfterTest(connect(url))]
+    const locks = closeAfterTest(connect(client, { prefix: '' }))
+    const otherLocks = closeAfterTest(connect(url))
     const first = await locks.acquire('x')
     const second = otherLocks.acquire('x')
     await expect.poll(async () => (await locks.admin.inspect('x'))?.waiters.length).toBe(1)

@@ -1,13 +1,16 @@
 /** An ACL user that may use only the keys and channels under one prefix. */
+import { setImmediate } from 'node:timers/promises'
 import { Cluster, Redis } from 'ioredis'
 import { Redis as Redis5 } from 'ioredis5'
 import { createClient, createCluster } from 'redis'
-import { describe, expect, test } from 'vitest'
+import { createClient as createClient5 } from 'redis5'
+import { describe, expect, onTestFinished, test, vi } from 'vitest'
 import { connect } from '../../harness/connect.ts'
 import { filterAclRules } from '../../harness/servers/redis-compat.ts'
 import { sendCommand, startSingleNodeCluster } from '../../harness/servers/redis-groups.ts'
 import { RedisServer } from '../../harness/servers/redis.ts'
 import { redisGuard } from '../../../src/fencing/index.ts'
+import type { Locks, Target } from '../../../src/index.ts'
 import { closeAfterFile, closeAfterTest } from '../../harness/helpers/cleanup.ts'
 import { expectEverythingWorks, expectSeparateNamespaces } from '../expect-namespaces.ts'
 
@@ -39,9 +42,8 @@ test('a namespace is separate from the default one', () =>
 
 test("a client's own keyPrefix moves the tokens of a guard, but not its locks", async () => {
   const client = closeAfterTest(new Redis(SHOP_URL, { keyPrefix: 'shop:' }))
-  await expect(closeAfterTest(connect(client, LONG_TIMEOUT)).acquire('a')).rejects.toThrow(
-    'add ?lockKeyPrefix=shop:',
-  )
+  const denied = closeAfterTest(connect(client, { ...LONG_TIMEOUT, prefix: '' }))
+  await expect(denied.acquire('a')).rejects.toThrow('add ?lockKeyPrefix=shop:')
   const locks = closeAfterTest(connect(`${SHOP_URL}?lockKeyPrefix=shop:`, LONG_TIMEOUT))
   await locks.run('account', (lease) => redisGuard(client).set(lease, 'account', 70))
   expect(await client.get('account')).toBe('70')
@@ -122,6 +124,120 @@ describe.each([
     await lease.renew()
     expect(await lease.release()).toBe('released')
   })
+})
+
+describe.each([
+  ['node-redis', createClient],
+  ['node-redis 5', createClient5 as unknown as typeof createClient],
+])('a client of %s', (name, create) => {
+  function createTestClient(options: Parameters<typeof createClient>[0] = {}) {
+    const client = create({ url: server.url, ...options })
+    onTestFinished(() => void (client.isOpen && client.destroy()))
+    return client
+  }
+  /** Waits until the replies to all earlier commands have been handled. */
+  const waitForReplies = (client: { ping(): Promise<unknown> }): Promise<unknown> =>
+    client.ping().then(() => client.ping())
+  const connectLocks = (client: Target): Locks => closeAfterTest(connect(client, LONG_TIMEOUT))
+  const tryLock = (locks: Locks): Promise<string> =>
+    locks.run(crypto.randomUUID(), () => 'granted').catch(String)
+
+  test.each([
+    { database: 0, selected: 8 },
+    { database: 8, selected: 0 },
+  ])(
+    'for database $database is refused after select($selected), and the advice works',
+    async ({ database, selected }) => {
+      const client = await createTestClient({ database }).connect()
+      await client.select(selected)
+      const locks = closeAfterTest(connect(client, { ...LONG_TIMEOUT, prefix: '' }))
+      const refusal = {
+        code: 'INVALID_CONFIG',
+        message: expect.stringContaining(`{ database: ${selected} }`) as string,
+      }
+      await expect(locks.tryAcquire(name)).rejects.toMatchObject(refusal)
+      await expect(locks.tryAcquire(name)).rejects.toMatchObject(refusal)
+      await expect(locks.admin.inspect(name)).rejects.toMatchObject(refusal)
+
+      await connectLocks(`${server.url}/${selected}`).acquire(name)
+      const corrected = await createTestClient({ database: selected }).connect()
+      await corrected.select(selected)
+      expect(await connectLocks(corrected).tryAcquire(name)).toBeUndefined()
+
+      await client.select(database)
+      await tryLock(locks)
+      await waitForReplies(client)
+      expect(await tryLock(locks)).toBe('granted')
+    },
+  )
+
+  test('that calls select() when it is ready does not get its first lock', async () => {
+    const client = createTestClient()
+    client.on('ready', () => void client.select(8))
+    void client.connect()
+    expect(await tryLock(connectLocks(client))).toContain('has called select(8)')
+  })
+
+  test('is refused even if the event loop stalls while it is asked', async () => {
+    const client = await createTestClient().connect()
+    await client.select(8)
+    const send = client.sendCommand.bind(client)
+    vi.spyOn(client, 'sendCommand').mockImplementationOnce(async (...args) => {
+      await setImmediate()
+      Atomics.wait(new Int32Array(new SharedArrayBuffer(4)), 0, 0, 1100)
+      return send(...args)
+    })
+    expect(await tryLock(connectLocks(client))).toContain('has called select(8)')
+  })
+
+  test('that is not connected gets locks, and stays closed', async () => {
+    const client = createTestClient()
+    expect(await tryLock(connectLocks(client))).toBe('granted')
+    expect(client.isOpen).toBe(false)
+  })
+
+  test('that is blocked gets locks until its reply shows a select()', async () => {
+    const client = await createTestClient().connect()
+    await client.select(8)
+    const popping = client.blPop(`${name} list`, 0)
+    const locks = connectLocks(client)
+    expect(await tryLock(locks)).toBe('granted')
+    await closeAfterTest(new Redis(`${server.url}/8`)).rpush(`${name} list`, 'item')
+    expect(await popping).toMatchObject({ element: 'item' })
+    await waitForReplies(client)
+    expect(await tryLock(locks)).toContain('has called select(8)')
+  })
+
+  test.each([2, 3] as const)('that is subscribed with RESP%i keeps its messages', async (RESP) => {
+    const client = await createTestClient({ RESP }).connect()
+    const { promise: message, resolve } = Promise.withResolvers<string>()
+    await client.subscribe('news', resolve)
+    expect(await tryLock(connectLocks(client))).toBe('granted')
+    await sendCommand(server.port, 'PUBLISH', 'news', 'hello')
+    expect(await message).toBe('hello')
+  })
+
+  test('that may not run CLIENT INFO gets locks', async () => {
+    await addUser(server.port, 'limited', '~*', '&*', '-client')
+    const client = await createTestClient({ username: 'limited', password: 'secret' }).connect()
+    expect(await tryLock(connectLocks(client))).toBe('granted')
+    expect(await client.ping()).toBe('PONG')
+  })
+
+  // A proxy may close the connection of a client with `disableClientInfo` at that command.
+  test.each([
+    { disableClientInfo: false, count: 1 },
+    { disableClientInfo: true, count: 0 },
+  ])(
+    'with disableClientInfo: $disableClientInfo sends $count CLIENT INFO',
+    async ({ disableClientInfo, count }) => {
+      const client = await createTestClient({ disableClientInfo }).connect()
+      const sendOnClient = vi.spyOn(client, 'sendCommand')
+      const locks = connectLocks(client)
+      expect([await tryLock(locks), await tryLock(locks)]).toEqual(['granted', 'granted'])
+      expect(sendOnClient).toHaveBeenCalledTimes(count)
+    },
+  )
 })
 
 test.each([

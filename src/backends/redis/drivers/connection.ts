@@ -111,7 +111,7 @@ export interface ClientSettings {
   readonly clientKeyPrefix: string | undefined
   /** Set for a client in Sentinel mode, which only contributes its options. */
   readonly sentinel?: SentinelOptions | undefined
-  /** Returns an error while the client is on another database. Absent if the driver hides that. */
+  /** Returns an error while the client is known to be on another database. */
   readonly checkDatabase?: () => BackendError | undefined
   /**
    * Rejects with that error once the client has connected, because an application may call

@@ -34,8 +34,10 @@ import type {
   SentinelOptions,
 } from './connection.ts'
 import { SocketConnector } from './ioredis-connector.ts'
+import { readKeyOptions } from './key-options.ts'
 import type { DirectLocation, TlsOptions } from './options.ts'
 import { formatSocketAddress, getCredentials } from './options.ts'
+import { createSelectError, waitForReady } from './selected-database.ts'
 
 /**
  * The undocumented members of ioredis that this adapter uses.
@@ -97,7 +99,6 @@ interface IoRedisOptions extends HostOptions {
   readonly db?: number
   readonly username?: string
   readonly password?: string
-  readonly keyPrefix?: string
   readonly tls?: HostOptions
   readonly Connector?: unknown
   readonly slotsRefreshTimeout?: number
@@ -153,9 +154,6 @@ const IO_REDIS_CLUSTER_OVERRIDES: object = {
   // all of them have failed.
   retryDelayOnTryAgain: 10,
 }
-
-/** The longest that the first lock waits for the application's client, which may be stuck. */
-const READY_TIMEOUT_MS = 1000
 
 export function isIoRedis(client: object): client is IoRedisLike {
   return 'defineCommand' in client
@@ -258,19 +256,13 @@ export function adaptIoRedis(template: IoRedisLike): ClientAdapter {
 }
 
 function readSettings(client: IoRedisConnection): ClientSettings {
-  const { options, isCluster, startupNodes = [] } = client
+  const { options, isCluster } = client
   if (isCluster && !client.startupNodes)
     throw createUnreadableClientError('this cluster client of ioredis', 'redis+cluster://host:7000')
   const { db: database = 0 } = { ...options, ...options.redisOptions }
-  // A client for one server keeps no URL, but copies its parameters into the options.
-  const parameters = Object.entries(options).filter(([, value]) => typeof value === 'string')
   return {
-    urls: [
-      ...startupNodes.filter((node) => typeof node === 'string'),
-      `?${new URLSearchParams(parameters).toString()}`,
-    ],
+    ...readKeyOptions(client),
     database,
-    clientKeyPrefix: options.keyPrefix || options.redisOptions?.keyPrefix,
     sentinel: getSentinelOptions(client),
     ...(!isCluster && {
       checkDatabase: () => checkDatabase(client, database),
@@ -279,16 +271,10 @@ function readSettings(client: IoRedisConnection): ClientSettings {
   }
 }
 
-/** A copy of a client has only its options, so holdfast's connections cannot follow `select()`. */
 function checkDatabase(client: IoRedisConnection, database: number): BackendError | undefined {
   const selected = (client.prevCondition ?? client.condition)?.select
   if (Object.is(selected, database)) return undefined
-  if (selected !== undefined)
-    return new BackendError(
-      'INVALID_CONFIG',
-      `redis: the client has called select(${selected}), but its options name database ${database}; ` +
-        `create it with { db: ${selected} }, or pass a URL such as redis://host:6379/${selected}`,
-    )
+  if (selected !== undefined) return createSelectError(selected, database, 'db')
   // A client that has never connected has selected nothing.
   if (client.status !== 'ready') return undefined
   return createUnreadableClientError('this client of ioredis', 'redis://host:6379/0')
@@ -303,18 +289,6 @@ function createInitialCheck(client: IoRedisConnection, database: number): () => 
     if (error) throw error
     hasPassed = true
   }
-}
-
-function waitForReady(client: IoRedisConnection): Promise<void> {
-  return new Promise((resolve) => {
-    const finish = (): void => {
-      timer.cancel()
-      client.off('ready', finish)
-      resolve()
-    }
-    const timer = realRuntime.after(READY_TIMEOUT_MS, finish)
-    client.on('ready', finish)
-  })
 }
 
 function getSentinelOptions(client: IoRedisLike): SentinelOptions | undefined {

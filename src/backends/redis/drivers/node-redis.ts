@@ -30,8 +30,10 @@ import type {
   ConnectionEvents,
   RunScript,
 } from './connection.ts'
+import { readKeyOptions } from './key-options.ts'
 import type { DirectLocation, TlsOptions } from './options.ts'
 import { formatSocketAddress, getCredentials, getServerNameOption } from './options.ts'
+import { createSelectError, waitForClient, waitForReady } from './selected-database.ts'
 
 /**
  * The undocumented members of node-redis that this adapter uses.
@@ -58,7 +60,11 @@ export interface NodeRedisInternals {
 
 interface NodeRedisConnection extends NodeRedisLike, Omit<NodeRedisInternals, 'DEFAULT_RESP'> {
   on(event: string | symbol, listener: (...args: never[]) => void): unknown
+  off(event: string, listener: () => void): unknown
   connect(): Promise<unknown>
+  readonly isReady?: boolean
+  /** The promise API of a client of node-redis 4 in `legacyMode`. Its getter throws otherwise. */
+  readonly v4?: Pick<NodeRedisConnection, 'sendCommand'>
   duplicate(overrides?: object): unknown
   /** Absent on a cluster client. */
   readonly options?: NodeRedisOptions
@@ -80,9 +86,9 @@ interface NodeRedisConnection extends NodeRedisLike, Omit<NodeRedisInternals, 'D
 }
 
 interface NodeRedisOptions {
-  readonly url?: string | URL
   readonly database?: number
-  readonly keyPrefix?: string
+  readonly disableClientInfo?: boolean
+  readonly legacyMode?: boolean
   readonly socket?: HostOptions
   /** The nodes that a cluster client asks for the slots. */
   readonly rootNodes?: readonly NodeRedisOptions[]
@@ -202,9 +208,73 @@ function readSettings(client: NodeRedisConnection): ClientSettings {
       'a cluster client of this version of node-redis',
       'redis+cluster://host:7000',
     )
-  const { url, rootNodes = [], database = 0, keyPrefix } = { ...options?.defaults, ...options }
-  const urls = [url, ...rootNodes.map((node) => node.url)].map(String)
-  return { urls, database, clientKeyPrefix: keyPrefix }
+  const { database = 0 } = { ...options?.defaults, ...options }
+  return {
+    ...readKeyOptions(client),
+    database,
+    ...(canAskForDatabase(client) && createDatabaseChecks(client, database)),
+  }
+}
+
+/**
+ * Whether the application's connection survives a CLIENT command, at which a proxy may close it. A
+ * client has sent one in its handshake, unless it has `disableClientInfo` or is too old. `hExpire`
+ * marks node-redis 4.7 and later. A cluster has only one database.
+ */
+function canAskForDatabase(client: NodeRedisConnection): boolean {
+  return !client.nodeClient && !client.options?.disableClientInfo && 'hExpire' in client
+}
+
+/**
+ * node-redis hides the effect of `select()`, so these checks ask the server on the application's
+ * connection: before the first lock, and then only while the client is refused.
+ */
+function createDatabaseChecks(
+  client: NodeRedisConnection,
+  database: number,
+): Pick<ClientSettings, 'checkDatabase' | 'checkInitialDatabase'> {
+  let selected = database
+  let hasPassed = false
+  let request: Promise<void> | undefined
+  // A blocked client replies late. The reply then still counts for the following locks.
+  const ask = (): Promise<void> =>
+    (request ??= readSelectedDatabase(client).then((reply) => {
+      selected = reply ?? selected
+      request = undefined
+    }))
+  const getError = (): BackendError | undefined =>
+    selected === database ? undefined : createSelectError(selected, database, 'database')
+  return {
+    checkDatabase() {
+      // The application may have returned to the database of its options.
+      if (selected !== database) void ask()
+      return getError()
+    },
+    async checkInitialDatabase() {
+      if (hasPassed) return
+      if (client.isOpen && !client.isReady) await waitForReady(client)
+      await waitForClient(ask())
+      const error = getError()
+      if (error) throw error
+      hasPassed = true
+    },
+  }
+}
+
+/** Returns `undefined` if the client cannot tell. */
+async function readSelectedDatabase(client: NodeRedisConnection): Promise<number | undefined> {
+  // The command would stay in the offline queue of the application's client.
+  if (!client.isReady) return undefined
+  try {
+    const sender = client.options?.legacyMode ? client.v4! : client
+    const [, selected] =
+      / db=(\d+) /.exec(String(await sender.sendCommand!(['CLIENT', 'INFO']))) ?? []
+    return selected === undefined ? undefined : Number(selected)
+  } catch {
+    // The client is subscribed or was closed, or the server lacks or denies the command. Locks do
+    // not depend on that connection.
+    return undefined
+  }
 }
 
 /**
