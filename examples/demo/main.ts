@@ -21,7 +21,7 @@ const NEXT_STEPS = `
 The lock kept every promise. What to try next:
    Read the code     examples/demo/deposit.ts
    Use your server   HOLDFAST_URL=redis://localhost npm run demo
-   Lock a command    npx holdfast run demo -- echo "my turn"
+   Lock a command    npx holdfast run demo --url file: -- echo "my turn"
    Write your own    docs/getting-started.md`
 
 async function showLostUpdates(): Promise<void> {

@@ -44,7 +44,7 @@ export const EXIT_CODE_TABLE: readonly ExitCodeRow[] = [
   [EXIT_CODE.permissionDenied, 'authentication or authorization failed', 'PERMISSION_DENIED'],
   [
     EXIT_CODE.invalidConfig,
-    'invalid URL, unsafe server setting, or unsupported Node.js version',
+    'missing or invalid URL, unsafe server setting, or unsupported Node.js version',
     'INVALID_CONFIG INCOMPATIBLE_VERSION',
   ],
   [

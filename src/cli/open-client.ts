@@ -1,5 +1,4 @@
 /** Opens and closes the lock client of a CLI command. */
-import { isatty } from 'node:tty'
 import type { FileBackend } from '../backends/file/index.ts'
 import { formatUrl } from '../backends/shared/format-url.ts'
 import { normalizeUrl } from '../backends/shared/parse-url.ts'
@@ -7,7 +6,6 @@ import type { Backend } from '../contract.ts'
 import type { ConnectOptions } from '../entries/config.ts'
 import type { QueueKind } from '../core/request/options.ts'
 import { QUEUE_KINDS } from '../core/request/options.ts'
-import { isDeployed } from '../util/deployment.ts'
 import { getErrorCode, getErrorMessage } from '../util/error-info.ts'
 import { stripControlChars } from '../util/format.ts'
 import type { Admin, LockStatus } from '../admin/admin.ts'
@@ -34,29 +32,49 @@ export interface CliClient {
 }
 
 const MEMORY_BACKEND_UNSUPPORTED_MESSAGE =
-  'memory: locks are not visible to other processes. For locks on this machine, omit --url and ' +
-  'HOLDFAST_URL; for several machines, use a server URL such as redis://host'
+  'memory: locks are not visible to other processes. For locks on this machine, write file: as ' +
+  'the URL; for several machines, use a server URL such as redis://host'
+
+const NO_URL_MESSAGE =
+  "neither --url nor HOLDFAST_URL is set; set one to the lock server's URL, such as redis://host. " +
+  'To use only this machine, write file: as the URL'
+
+/** Cron and systemd start a command without the variables of a login shell. */
+const NO_TERMINAL_HINT =
+  "Cron and systemd do not read your shell's profile, so set HOLDFAST_URL in the crontab or the unit"
+
+/**
+ * Returns the value of `--url`, or else HOLDFAST_URL.
+ *
+ * @throws ExitError with code 78 if neither is set.
+ */
+export function resolveUrl(option: string | undefined): string {
+  const url = option ?? process.env['HOLDFAST_URL']
+  if (url !== undefined) return url
+  const message = isInteractive() ? NO_URL_MESSAGE : `${NO_URL_MESSAGE}\n${NO_TERMINAL_HINT}`
+  throw new ExitError(EXIT_CODE.invalidConfig, message)
+}
 
 /**
  * Creates the lock client.
  *
- * @param url - The value of `--url`. Defaults to HOLDFAST_URL, and then to the local file store.
+ * @param url - The value of `--url`. Defaults to HOLDFAST_URL.
+ * @throws ExitError with code 78 if neither is set.
  * @throws BackendError `INVALID_CONFIG` if the URL is invalid.
  */
 export async function openClient(
   url: string | undefined,
   options: ConnectOptions = {},
 ): Promise<CliClient> {
+  const givenUrl = resolveUrl(url)
   // Load the lock library lazily, so that `--help` starts quickly.
   const { createBackendForUrl, connectWithTimeouts } = await import('../entries/connect.ts')
-  const configuredUrl = normalizeUrl(url ?? process.env['HOLDFAST_URL'] ?? '')
+  const configuredUrl = normalizeUrl(givenUrl)
   const backend = configuredUrl.startsWith('kubernetes:')
     ? (await import('./kubernetes-backend.ts')).createKubernetesBackend(configuredUrl)
-    : createBackendForUrl(url)
+    : createBackendForUrl(givenUrl)
   if (backend.kind === 'memory')
     throw new ExitError(EXIT_CODE.invalidConfig, MEMORY_BACKEND_UNSUPPORTED_MESSAGE)
-  // Even without a terminal, because the command may run beside another holder.
-  if (isDefaultBackend(url) && isDeployed()) logInfo(LOCAL_BACKEND_WARNING)
   const { ttl = COMMAND_TTL_MS } = options
   const locks = connectWithTimeouts(
     isInteractive()
@@ -76,9 +94,7 @@ function reportFirstRetry(locks: Locks, url: string): void {
   log.onRetry = (cause) => {
     if (getErrorCode(cause) !== 'UNAVAILABLE') return
     log.onRetry = undefined
-    logUnlessQuiet(
-      `retrying, because ${formatUrl(url || 'file:')} is unavailable: ${getErrorMessage(cause)}`,
-    )
+    logUnlessQuiet(`retrying, because ${formatUrl(url)} is unavailable: ${getErrorMessage(cause)}`)
   }
 }
 
@@ -90,7 +106,7 @@ export async function withLockClient<T>(
   const { backend, locks } = await openClient(url)
   // Only the `file:` backend reports a missing directory.
   const missingPath = (backend as Partial<FileBackend>).directoryPathIfMissing
-  if (missingPath !== undefined && !isDefaultBackend(url))
+  if (missingPath !== undefined)
     logInfo(`${stripControlChars(missingPath)} does not exist; the first lock creates it`)
   try {
     return await callback(locks)
@@ -104,26 +120,6 @@ export async function closeClient(locks: Locks, signals: SignalHandler): Promise
   await signals.enterCleanupAndAwait(locks.close())
   // The last notifications to waiters are sent in the next event loop tick. Let them flush.
   for (let tick = 0; tick < 2; tick += 1) await new Promise(setImmediate)
-}
-
-export const LOCAL_BACKEND_WARNING =
-  'locks are local to this machine; to coordinate several machines, set --url redis://host or HOLDFAST_URL'
-
-/** Whether the local file store is in use because neither `--url` nor HOLDFAST_URL is set. */
-export function isDefaultBackend(url: string | undefined): boolean {
-  return url === undefined && process.env['HOLDFAST_URL'] === undefined
-}
-
-/**
- * Warns that locks are local to this machine if no URL is configured. An explicit `--url file:`
- * suppresses the warning. In a deployment, `openClient` warns instead, for every command.
- *
- * @param isService - Warn even without a terminal. Other commands do not, because cron would mail
- *   the warning after every run.
- */
-export function warnIfDefaultBackend(url: string | undefined, isService = false): void {
-  if (isDefaultBackend(url) && !isDeployed() && (isService || isatty(2)))
-    logInfo(LOCAL_BACKEND_WARNING)
 }
 
 /** Returns the non-empty queues of a name. A lock, a semaphore and an election can share a name. */

@@ -2,7 +2,6 @@
 import type { Participant } from '../core/request/owner-info.ts'
 import { stripControlChars } from '../util/format.ts'
 import { EXIT_CODE, ExitError, usageError } from './exit.ts'
-import { isDefaultBackend } from './open-client.ts'
 
 /** The format of `DetachedLease.token`, which starts with the fencing token. */
 const TOKEN_PATTERN = /^([1-9]\d{0,15})\.[\w-]{22}$/
@@ -46,25 +45,13 @@ export function hasTokenOf({ fencingToken }: Participant): boolean {
   return TOKEN_PATTERN.exec(token)?.[1] === String(fencingToken)
 }
 
-/**
- * Creates the error for a well-formed token that does not hold the lock.
- *
- * @param url - The value of `--url`.
- */
-export function tokenRejectedError(
-  name: string,
-  url: string | undefined,
-  isForceReleased = false,
-): ExitError {
+/** Creates the error for a well-formed token that does not hold the lock. */
+export function tokenRejectedError(name: string, isForceReleased = false): ExitError {
   const reason = isForceReleased
     ? 'an operator force-released its lease'
     : 'its lease has expired or was released, or it belongs to another lock or server'
-  // A step that has lost HOLDFAST_URL would otherwise conclude that its lease has expired.
-  const hint = isDefaultBackend(url)
-    ? '\nNeither --url nor HOLDFAST_URL is set, so only the local file store was checked'
-    : ''
   return new ExitError(
     EXIT_CODE.leaseLost,
-    `the token does not hold "${stripControlChars(name)}": ${reason}. No other holder was affected; see holdfast show${hint}`,
+    `the token does not hold "${stripControlChars(name)}": ${reason}. No other holder was affected; see holdfast show`,
   )
 }

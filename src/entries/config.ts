@@ -18,7 +18,6 @@ import { createClient } from '../core/client.ts'
 import { watchReleaseRequests } from '../admin/request-release.ts'
 import { closeOnSignal } from '../core/signal-handler.ts'
 import { watchSlowAcquire } from '../core/slow-acquire.ts'
-import type { LocalBackendWarning } from '../locks.ts'
 import { Locks } from '../locks.ts'
 import { ArgumentTypeError } from '../errors.ts'
 import { describeValue } from '../util/format.ts'
@@ -202,7 +201,6 @@ export function createLocks(
   backend: Backend,
   options: ConnectOptions,
   limits: InternalLimits = {},
-  localBackendWarning?: LocalBackendWarning,
 ): Locks {
   const { prefix = '', ttl, wait, margin, maxHold, label, runtime = realRuntime } = options
   const {
@@ -248,7 +246,7 @@ export function createLocks(
     client.shutdown.afterClose(
       backgroundContext.runInAsyncScope(() => closeOnSignal(client.shutdown)),
     )
-  return new Locks({ client, defaults }, localBackendWarning)
+  return new Locks({ client, defaults })
 }
 
 /** Creates the log for a client or its backend. They share no warning, so each has its own. */
@@ -261,7 +259,7 @@ export function createLog({ logger, runtime = realRuntime }: ConnectOptions): Lo
 /**
  * Whether the only argument of `connect` is options instead of a target: a plain object that has no
  * methods, and names at least one option. An empty object may be a missing setting, which must not
- * select the default target.
+ * select `HOLDFAST_URL`.
  */
 export function isConnectOptions(value: unknown): value is ConnectOptions {
   if (!isObject(value)) return false

@@ -8,19 +8,17 @@ import { REDIS } from '../backends/redis/definition.ts'
 import type { ConnectOptions, InternalLimits } from './config.ts'
 import type { Backend } from '../contract.ts'
 import type { ConnectArguments, EntryPoint, Target } from './entry-point.ts'
-import { connectWith, createBackendForTarget, getDefaultUrl } from './entry-point.ts'
+import { connectWith, createBackendForTarget } from './entry-point.ts'
 import type { Locks } from '../locks.ts'
 
 const ALL_BACKENDS: EntryPoint = [REDIS, ETCD, MYSQL, MONGODB, POSTGRES, FILE]
 
 /**
- * Creates a lock client for the URL in `HOLDFAST_URL`. If that variable is not set, the locks are
- * stored in files, and only cover the current user's processes on this machine. Elections and jobs
- * then emit the warning `HOLDFAST_LOCAL_BACKEND`, and in Kubernetes every lock does.
+ * Creates a lock client for the URL in `HOLDFAST_URL`. Set that variable to a server's URL, or to
+ * `file:` for locks that cover only this machine.
  *
- * With `NODE_ENV=production`, there is no such fallback: `connect` emits the warning
- * `HOLDFAST_NO_URL`, and every operation fails with `INVALID_CONFIG`. To choose local files in any
- * environment, pass `'file:'`, or set `HOLDFAST_URL=file:`.
+ * If it is not set, every operation fails with `INVALID_CONFIG`. `connect` itself still returns, so
+ * a build without secrets can load your modules.
  *
  * No connection or file is opened until the first use.
  *
@@ -37,9 +35,8 @@ const ALL_BACKENDS: EntryPoint = [REDIS, ETCD, MYSQL, MONGODB, POSTGRES, FILE]
  */
 export function connect(): Locks
 /**
- * Creates a lock client with options for the default target: the URL in `HOLDFAST_URL`, or else
- * files that only cover the current user's processes on this machine. With `NODE_ENV=production`
- * and without `HOLDFAST_URL`, every operation fails instead.
+ * Creates a lock client with options, for the URL in `HOLDFAST_URL`. If that variable is not set,
+ * every operation fails with `INVALID_CONFIG`.
  *
  * @param options - A plain object with at least one option. An empty object is rejected, because it
  *   may come from a missing setting that was meant to select the server.
@@ -59,8 +56,7 @@ export function connect(options: ConnectOptions): Locks
  *
  * @param target - A URL such as `'redis://host'`, `'postgres://host/database'` or
  *   `'file:/var/lib/app/locks'`, a driver client, or a backend. With `undefined` or `''`, as from
- *   an unset variable, every operation fails. `connect` itself only emits the warning
- *   `HOLDFAST_NO_URL`, because a build without secrets also loads your modules.
+ *   an unset variable, every operation fails with `INVALID_CONFIG`.
  * @param options - The name prefix, and defaults for all locks.
  * @throws `INVALID_CONFIG` if the URL is invalid.
  * @throws `TypeError` or `RangeError` if the target or an option is invalid.
@@ -86,9 +82,7 @@ export function connectWithTimeouts(limits: InternalLimits, ...args: ConnectArgu
   return connectWith(ALL_BACKENDS, args, limits)
 }
 
-export function createBackendForUrl(
-  url: string | undefined = getDefaultUrl(ALL_BACKENDS),
-): Backend {
+export function createBackendForUrl(url: string): Backend {
   // The CLI takes full names, so the application's own schema needs no prefix here.
   return createBackendForTarget(ALL_BACKENDS, url, { prefix: '' })
 }

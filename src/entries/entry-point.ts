@@ -10,7 +10,6 @@ import type {
   BackendSettings,
 } from '../backends/shared/backend-definition.ts'
 import { SCHEMES_BY_KIND } from '../backends/shared/backend-definition.ts'
-import { LazyBackend } from '../backends/shared/lazy.ts'
 import { normalizeUrl } from '../backends/shared/parse-url.ts'
 import { UPSTASH_ADVICE, rejectUnsupportedClient } from '../backends/shared/unsupported-clients.ts'
 import type { ConnectOptions, InternalLimits } from './config.ts'
@@ -18,15 +17,18 @@ import { checkConnectOptions, createLocks, createLog, isConnectOptions } from '.
 import type { Backend } from '../contract.ts'
 import { REQUEST_TIMEOUT_MS } from '../contract.ts'
 import { ArgumentTypeError, BackendError } from '../errors.ts'
-import type { LocalBackendWarning, Locks } from '../locks.ts'
+import type { Locks } from '../locks.ts'
 import { getDependencies } from '../locks.ts'
 import { isWorkerd } from '../runtime/is-workerd.ts'
-import { realRuntime } from '../runtime/runtime.ts'
 import { checkArguments } from '../util/check-arguments.ts'
-import { isDeployed, isProduction } from '../util/deployment.ts'
 import { describeValue, didYouMean } from '../util/format.ts'
-import type { Log } from '../util/log.ts'
 import { isObject } from '../util/validate.ts'
+import {
+  DefaultFileBackend,
+  createMissingUrlBackend,
+  isBlankTarget,
+  missingUrlError,
+} from './missing-url.ts'
 import { countOpenClient } from './open-clients.ts'
 import { withWorkerdDefaults } from './workerd-options.ts'
 
@@ -74,41 +76,41 @@ export function connectWith(
   const [first, second = {}] = args
   const hasOnlyOptions = args.length === 1 && isConnectOptions(first)
   const isTargetOmitted = args.length === 0 || hasOnlyOptions
-  const target = isTargetOmitted ? getDefaultUrl(entryPoint) : first
+  const givenTarget = isTargetOmitted ? process.env['HOLDFAST_URL'] : first
+  const usesDefaultFiles = isTargetOmitted && givenTarget === undefined && isFileOnly(entryPoint)
+  const target = usesDefaultFiles ? 'file:' : givenTarget
   const givenOptions = hasOnlyOptions ? first : second
   checkConnectOptions(givenOptions)
   const options = isWorkerd() ? withWorkerdDefaults(givenOptions) : givenOptions
-  const log = createLog(options)
-  const isUrlUnset = isTargetOmitted && process.env['HOLDFAST_URL'] === undefined
-  const fallback = isUrlUnset && target === 'file:' ? chooseFallback(entryPoint) : 'never'
-  let backend: Backend
-  if (fallback === 'refuse') backend = createMissingUrlBackend(productionUrlError, log)
-  else if (isBlankTarget(target))
-    backend = createMissingUrlBackend(() => blankTargetError(entryPoint, target), log)
-  else backend = createBackendForTarget(entryPoint, target, options, limits.requestTimeoutMs)
+  let backend = isBlankTarget(target)
+    ? createMissingUrlBackend({
+        target,
+        isFromEnvironment: isTargetOmitted,
+        hasFileBackend: hasFileBackend(entryPoint),
+      })
+    : createBackendForTarget(entryPoint, target, options, limits.requestTimeoutMs)
+  if (usesDefaultFiles) backend = new DefaultFileBackend(backend)
   // A backend object is already configured, so these options cannot be applied to it.
   const redisOption = (['replicas', 'plainKeys'] as const).find((key) => options[key] !== undefined)
   if (redisOption && (!/^(?:redis|none)$/.test(backend.kind) || backend === target))
     throw new ArgumentTypeError(`the option ${redisOption} is only for redis:`)
-  if (isUrlUnset) realRuntime.after(0, () => warnIfUrlSetAfterConnect(log))
-  const locks = createLocks(backend, options, limits, fallback === 'refuse' ? 'never' : fallback)
+  const locks = createLocks(backend, options, limits)
   const source = unwrapTarget(target) as string | object
   if (opensConnections(source, backend)) {
+    const log = createLog(options)
     const countClosed = countOpenClient(source, backend.kind, options.prefix, log, connectWith)
     getDependencies(locks).client.shutdown.afterClose(async () => countClosed())
   }
   return locks
 }
 
-/**
- * Decides whether a client without a URL may fall back to local files, and when it then warns. A
- * replica whose deployment lacks the URL would exclude no other replica, and its large fencing
- * tokens would make a guard reject those of the server.
- */
-function chooseFallback(entryPoint: EntryPoint): LocalBackendWarning | 'refuse' {
-  // To import `holdfast/file` is to choose local files.
-  if (entryPoint.length === 1 || !isDeployed()) return 'elections-and-jobs'
-  return isProduction() ? 'refuse' : 'always'
+function hasFileBackend(entryPoint: EntryPoint): boolean {
+  return entryPoint.some(({ kind }) => kind === 'file')
+}
+
+/** Whether this is `holdfast/file`. A program that imports it has chosen local files. */
+function isFileOnly(entryPoint: EntryPoint): boolean {
+  return entryPoint.length === 1 && hasFileBackend(entryPoint)
 }
 
 /** An older Node.js would fail later, with a `TypeError` for a missing built-in. */
@@ -135,41 +137,6 @@ function unwrapTarget(target: unknown): unknown {
   return (Object(target) as Partial<DrizzleLike>).$client ?? target
 }
 
-/** Returns `HOLDFAST_URL`, or else the URL of the local backend if the entry point includes it. */
-export function getDefaultUrl(entryPoint: EntryPoint): string | undefined {
-  const hasLocalBackend = entryPoint.some(({ kind }) => kind === 'file')
-  return process.env['HOLDFAST_URL'] ?? (hasLocalBackend ? 'file:' : undefined)
-}
-
-/**
- * Warns if `HOLDFAST_URL` was set after `connect()`. That happens when an imported module connects,
- * because imports run before the statement that loads the .env file.
- */
-function warnIfUrlSetAfterConnect(log: Log): void {
-  if (process.env['HOLDFAST_URL'] !== undefined)
-    log.warn(
-      'URL_SET_AFTER_CONNECT',
-      'HOLDFAST_URL was set after connect(), so it has no effect. Start the program with node --env-file=.env, or pass the URL to connect().',
-    )
-}
-
-function isBlankTarget(target: unknown): boolean {
-  return target === undefined || (typeof target === 'string' && /^[\s"']*$/.test(target))
-}
-
-/**
- * Creates the backend for a missing URL, which fails on first use. `connect` itself must not throw,
- * because build tools load all modules without secrets. It must not fall back to a default either,
- * because locks stored elsewhere would not exclude the other clients.
- */
-function createMissingUrlBackend(createError: () => BackendError, log: Log): Backend {
-  log.warn(
-    'NO_URL',
-    `connect got no URL, so every lock will fail: ${createError().message}\nIf a build step loads this module, call connect() on first use instead.`,
-  )
-  return new LazyBackend('none', () => Promise.reject(createError()))
-}
-
 export function createBackendForTarget(
   entryPoint: EntryPoint,
   rawTarget: unknown,
@@ -177,7 +144,12 @@ export function createBackendForTarget(
   requestTimeoutMs: number = REQUEST_TIMEOUT_MS,
 ): Backend {
   const target = unwrapTarget(rawTarget)
-  if (isBlankTarget(target)) throw blankTargetError(entryPoint, target)
+  if (isBlankTarget(target))
+    throw missingUrlError({
+      target,
+      isFromEnvironment: false,
+      hasFileBackend: hasFileBackend(entryPoint),
+    })
   if (target === 'memory:') return memoryBackend({ clocks: options.runtime })
   const { replicas, plainKeys, allowEviction, prefix } = options
   const settings = {
@@ -238,21 +210,6 @@ function createBackendByScheme(
   )
 }
 
-function blankTargetError(entryPoint: EntryPoint, target: unknown): BackendError {
-  const hasFiles = entryPoint.some(({ kind }) => kind === 'file')
-  return new BackendError(
-    'INVALID_CONFIG',
-    `the URL is ${describeValue(target)}; set the variable that it comes from, such as HOLDFAST_URL${hasFiles ? '. To use only this machine, write file:' : ''}`,
-  )
-}
-
-function productionUrlError(): BackendError {
-  return new BackendError(
-    'INVALID_CONFIG',
-    "HOLDFAST_URL is not set, and with NODE_ENV=production, connect() does not fall back to local files, which would not exclude other replicas. Set HOLDFAST_URL, or pass the server's URL to connect. To use only this machine, write connect('file:')",
-  )
-}
-
 function unknownTargetError(entryPoint: EntryPoint, target: unknown): ArgumentTypeError {
   if (typeof Object(target).compareAndSet === 'function')
     return new ArgumentTypeError("connect got a custom store; import connect from 'holdfast/store'")
@@ -262,7 +219,7 @@ function unknownTargetError(entryPoint: EntryPoint, target: unknown): ArgumentTy
   const alternative =
     entryPoint.length === 1
       ? `${getImportName(entryPoint)} has only one backend; for other clients, import connect from 'holdfast'`
-      : 'Or call connect() to use HOLDFAST_URL or only this machine'
+      : 'Or call connect() to use HOLDFAST_URL'
   return new ArgumentTypeError(
     `connect got ${describeValue(target)}; pass ${accepted}. With an ORM, pass its URL. ${alternative}`,
   )

@@ -15,8 +15,8 @@ import { connectWith } from './entry-point.ts'
 export * from './api.ts'
 
 /**
- * Creates a lock client for the URL in `HOLDFAST_URL`. If that variable is not set, `connect` emits
- * the warning `HOLDFAST_NO_URL`, and every operation fails.
+ * Creates a lock client for the URL in `HOLDFAST_URL`. If that variable is not set, every operation
+ * fails with `INVALID_CONFIG`.
  *
  * @param options - A plain object with at least one option.
  * @throws `INVALID_CONFIG` if the URL is invalid, or is for another

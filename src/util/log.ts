@@ -64,16 +64,10 @@ import { WarningLimiter } from './warning-limiter.ts'
  *
  * These concern the configuration:
  *
- * - `HOLDFAST_NO_URL`: `connect` received `undefined` or `''`, or has no URL at all under
- *   `NODE_ENV=production`, so every operation will fail. Check for a missing environment variable.
- * - `HOLDFAST_URL_SET_AFTER_CONNECT`: `HOLDFAST_URL` was set too late to have an effect. Set it
- *   before `connect()`, for example with `node --env-file=.env`.
  * - `HOLDFAST_TOO_MANY_CLIENTS`: ten clients with the same URL and prefix are open, each with its
  *   own connections. Call `connect()` once, and share the client. All driver clients of one backend
  *   count as one URL. The warning is emitted once an hour for each URL and prefix, with the calling
  *   line, and never in Cloudflare Workers.
- * - `HOLDFAST_LOCAL_BACKEND`: an election, a job, or in Kubernetes any lock, only covers this
- *   machine. Set `HOLDFAST_URL` to a server, or to `file:` if that is intended.
  * - `HOLDFAST_DURATION_WITHOUT_UNIT`: a number counts as milliseconds, but probably means seconds.
  *   Add the unit. It is emitted once for each option: for a detached `ttl` and `tokenTtl` below
  *   1,000, and for a `wait` below 100 whose timeout is no error, as in `tryRun`.

@@ -1,30 +1,78 @@
-/** Without a URL, the CLI and the library warn that locks are local to this machine. */
-import { resolve } from 'node:path'
+/** The CLI locks in local files only if its URL is `file:`. */
+import { existsSync } from 'node:fs'
+import { join } from 'node:path'
 import { expect, test } from 'vitest'
+import { COMMANDS } from '../../src/cli/commands/index.ts'
 import { Host } from '../harness/helpers/host.ts'
 import { BIN, CliSandbox } from '../harness/helpers/cli.ts'
 import { Terminal, hasTmux } from './helpers/terminal.ts'
 
-const LIBRARY_WARNING = 'locks only cover this machine'
-const CLI_WARNING = 'locks are local to this machine'
-/** Gives a program a home directory of its own, and so a store. */
-const SIMULATE_HOST = resolve('test/recipes/helpers/simulate-host.cjs')
+const TOKEN = `1.${'a'.repeat(22)}`
+const NO_URL = /neither --url nor HOLDFAST_URL is set; .* write file:/
+const SERVER_COMMANDS = [
+  'run a -- echo ran',
+  'run a --cron @daily -- echo ran',
+  'run a -n -E 0 -q -- echo ran',
+  'lead a -- echo ran',
+  'acquire a --ttl 1m',
+  `renew a --ttl 1m --token ${TOKEN}`,
+  `release a --token ${TOKEN}`,
+  'release a --request',
+  'ls',
+  'show a',
+  'job pause a',
+  'job resume a',
+  'job trigger a',
+  'job remove a',
+  'doctor',
+  'ui',
+]
 
-test.skipIf(!hasTmux)('on a terminal (needs tmux)', async () => {
-  const sandbox = new CliSandbox()
-  const terminal = new Terminal(sandbox, 200)
-  terminal.type(
-    `unset HOLDFAST_URL; export HOME=${sandbox.dir} HOSTNAME=one NODE_OPTIONS=--require=${SIMULATE_HOST}; holdfast() { ${process.execPath} ${BIN} "$@"; }; clear`,
-  )
-  await terminal.waitForScreen(/^\$\s*$/)
-  for (const [url, count] of [
-    ['', 1],
-    ['--url file:', 0],
-  ] as const) {
-    terminal.type(`clear; holdfast show no''thing ${url}; echo "end""ed ${count}"`)
-    const screen = await terminal.waitForScreen(new RegExp(`is free\\n(.*\\n)*ended ${count}`))
-    expect(screen.split(CLI_WARNING).length - 1).toBe(count)
-  }
+test.each(SERVER_COMMANDS)('78: without a URL, %s refuses, and says what to set', async (line) => {
+  const host = new Host('one')
+  const { code, stdout, stderr } = await host.sh(`holdfast ${line}`).ended
+  expect({ code, stdout }).toEqual({ code: 78, stdout: '' })
+  expect(stderr).toMatch(NO_URL)
+  expect(stderr).toContain('set HOLDFAST_URL in the crontab')
+  expect(existsSync(join(host.home, '.local'))).toBe(false)
+})
+
+test('only schema is missing from the commands that are tested for a refusal', () => {
+  const isTested = (name: string): boolean => SERVER_COMMANDS.some((line) => line.startsWith(name))
+  expect(Object.keys(COMMANDS).filter((name) => !isTested(name))).toEqual(['schema'])
+})
+
+test('78: with --json, the refusal is JSON', async () => {
+  const { code, stderr } = await new Host('one').sh('holdfast ls --json').ended
+  expect(code).toBe(78)
+  expect(JSON.parse(stderr)).toMatchObject({ type: 'error', code: 78 })
+})
+
+test.each(['--help', '--version', 'help run', 'job', 'ls -h', 'schema postgres', 'schema mysql'])(
+  'holdfast %s needs no URL',
+  async (line) => {
+    expect(await new Host('one').sh(`holdfast ${line}`).ended).toEqual({
+      code: 0,
+      stdout: expect.stringMatching(/\w/) as string,
+      stderr: '',
+    })
+  },
+)
+
+test.skipIf(!hasTmux)('on a terminal, the refusal does not mention cron (needs tmux)', async () => {
+  const terminal = new Terminal(new CliSandbox(), 200)
+  terminal.type(`clear; unset HOLDFAST_URL; ${process.execPath} ${BIN} ls; echo "ended $?"`)
+  const screen = await terminal.waitForScreen(/ended 78/)
+  expect(screen).toMatch(NO_URL)
+  expect(screen).not.toContain('crontab')
+})
+
+test.each([
+  ['--url file:', {}],
+  ['', { HOLDFAST_URL: 'file:' }],
+])('with file:, a job runs, and prints nothing that cron would mail (%s)', async (flag, env) => {
+  const job = new Host('one').sh(`holdfast run job ${flag} --cron @hourly -- echo ran`, env)
+  expect(await job.ended).toEqual({ code: 0, stdout: 'ran\n', stderr: '' })
 })
 
 test.each([['--url', 'memory:'], []])(
@@ -38,56 +86,18 @@ test.each([['--url', 'memory:'], []])(
       const { code, stderr } = await sandbox.start(args, { env: { HOLDFAST_URL: 'memory:' } }).ended
       expect({ code, stderr }).toEqual({
         code: 78,
-        stderr: expect.stringContaining('omit --url') as string,
+        stderr: expect.stringContaining('write file:') as string,
       })
     }
-  },
-)
-
-test('a job of cron prints nothing, because cron would send it by mail; a service and a program say it once', async () => {
-  const host = new Host('one')
-  const silent = { code: 0, stdout: '', stderr: '' }
-  expect(await host.sh('holdfast run job --cron @hourly -- true').ended).toEqual(silent)
-  const program = `import { connect } from 'holdfast'
-    const locks = connect()
-    for (const name of ['a', 'b']) await locks.job(name, { cron: '@hourly' }, () => {}).run()
-    await locks.close()`
-  expect((await host.runExample(program).ended).stderr.split(LIBRARY_WARNING).length).toBe(2)
-  expect(await host.runExample(program, { HOLDFAST_URL: 'file:' }).ended).toMatchObject({
-    code: 0,
-    stderr: '',
-  })
-  const service = host.sh("holdfast lead job -- sh -c 'echo leads; sleep 60'")
-  await service.waitForStdout('leads')
-  service.kill('SIGTERM')
-  expect((await service.ended).stderr.split(CLI_WARNING).length).toBe(2)
-})
-
-const PRODUCTION = { NODE_ENV: 'production' }
-const POD = { KUBERNETES_SERVICE_HOST: '10.0.0.1' }
-
-test.each([PRODUCTION, POD])(
-  'with %j, each command of the CLI works, and says it once',
-  async (env) => {
-    const host = new Host('one')
-    for (const command of [
-      'run a -- true',
-      'run b --cron @daily -- true',
-      'acquire c --ttl 1m -q',
-      'ls',
-    ]) {
-      const { code, stderr } = await host.sh(`holdfast ${command}`, env).ended
-      expect([code, stderr.split(CLI_WARNING).length - 1], command).toEqual([0, 1])
-    }
-    const chosen = host.sh('holdfast run a -- true', { ...env, HOLDFAST_URL: 'file:' })
-    expect(await chosen.ended).toMatchObject({ code: 0, stderr: '' })
   },
 )
 
 test('the CLI passes its durations on with a unit, so short ones cause no warning', async () => {
   const script = `t=$(holdfast acquire a --ttl 1m -q) && holdfast renew a --token "$t" --ttl 900ms
     holdfast acquire b --ttl 900ms -q; holdfast run c --cron @daily --wait 50ms -- true`
-  const { stdout, stderr } = await new Host('one').start(['/bin/sh', '-c', script]).ended
+  const { stdout, stderr } = await new Host('one').start(['/bin/sh', '-c', script], {
+    HOLDFAST_URL: 'file:',
+  }).ended
   expect(stdout).toContain('is held for at least 900 ms')
   expect(stderr).not.toContain('HOLDFAST_')
 })

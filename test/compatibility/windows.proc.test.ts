@@ -208,7 +208,7 @@ describe.skipIf(isMissing)('Node for Windows', { timeout: 200_000 }, () => {
     )
     const { stdout } = await startProgram(`
       await connect(${urls[0]}).acquire('a')
-      console.log(await connect(${urls[1]}).tryAcquire('a'), await connect().tryAcquire('a', { ttl: '5s' }) !== undefined)
+      console.log(await connect(${urls[1]}).tryAcquire('a'), await connect('file:').tryAcquire('a', { ttl: '5s' }) !== undefined)
       process.exit()`).ended
     expect(stdout).toBe('undefined true\n')
   })

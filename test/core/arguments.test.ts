@@ -1,4 +1,3 @@
-import { once } from 'node:events'
 import { existsSync, rmSync } from 'node:fs'
 import { join } from 'node:path'
 import { pathToFileURL } from 'node:url'
@@ -333,9 +332,7 @@ test.each(['"memory:"', "'memory:'", 'memory:\n', ' memory: ', 'MEMORY:'])(
 test.each([undefined, '', ' ', '""'])(
   'connect(%j) can be loaded by a build, but never locks anything',
   async (url) => {
-    const warning = once(process, 'warning')
     const locks = connect(url, { replicas: 1 })
-    expect(await warning).toMatchObject([{ code: 'HOLDFAST_NO_URL' }])
     const calls = [
       locks.acquire('a'),
       locks.tryAcquire('a'),
@@ -347,12 +344,12 @@ test.each([undefined, '', ' ', '""'])(
   },
 )
 
-test('a HOLDFAST_URL that comes too late has no effect, and a warning says so', async () => {
+test('a HOLDFAST_URL that comes too late is named by the error', async () => {
   vi.stubEnv('HOLDFAST_URL', undefined)
-  const warning = once(process, 'warning')
   const locks = connect()
-  vi.stubEnv('HOLDFAST_URL', 'redis://host')
-  expect(await warning).toMatchObject([{ code: 'HOLDFAST_URL_SET_AFTER_CONNECT' }])
+  await expect(locks.acquire('a')).rejects.toThrow('HOLDFAST_URL is not set')
+  vi.stubEnv('HOLDFAST_URL', 'memory:')
+  await expect(locks.acquire('a')).rejects.toThrow('HOLDFAST_URL was set after connect()')
   await locks.close()
 })
 

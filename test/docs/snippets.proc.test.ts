@@ -240,14 +240,20 @@ test('the two terminals of the first steps: the second says who holds, and goes 
   const [work, first, second] = twoTerminalBlocks
   expect([first?.code, second?.code]).toEqual([
     'node work.mjs',
-    'npx holdfast run demo -- echo "my turn"',
+    'npx holdfast run demo --url file: -- echo "my turn"',
   ])
   const cwd = createRunDirectory()
-  const locks = closeAfterTest(connect(getStoreUrl(cwd)))
+  // The reader has set no variable. The preload moves the default directory into `cwd`.
+  const env = {
+    HOLDFAST_URL: undefined,
+    HOSTNAME: 'laptop',
+    NODE_OPTIONS: `--require=${resolve('test/recipes/helpers/simulate-host.cjs')}`,
+  }
+  const locks = closeAfterTest(connect(`file:${join(cwd, '.local/state/holdfast')}`))
   writeFileSync(join(cwd, 'work.mjs'), work!.code)
-  const holderProcess = startShell(first!.code, cwd)
+  const holderProcess = startShell(first!.code, cwd, env)
   await until(async () => (await locks.admin.inspect('demo'))?.holders.length === 1)
-  const waiterProcess = startShell(second!.code, cwd)
+  const waiterProcess = startShell(second!.code, cwd, env)
   let stderr = ''
   waiterProcess.stderr.on('data', (text: Buffer) => (stderr += String(text)))
   await until(() => /holdfast: .*\n/.test(stderr))
@@ -381,8 +387,12 @@ function runShell(code: string, cwd: string): Promise<ExitResult> {
   return runProgram(['-ec', code], cwd, '/bin/sh')
 }
 
-function startShell(code: string, cwd: string): ChildProcessWithoutNullStreams {
-  const child = spawn('/bin/sh', ['-ec', code], { cwd, env: createEnv(cwd) })
+function startShell(
+  code: string,
+  cwd: string,
+  env: NodeJS.ProcessEnv,
+): ChildProcessWithoutNullStreams {
+  const child = spawn('/bin/sh', ['-ec', code], { cwd, env: { ...createEnv(cwd), ...env } })
   onTestFinished(() => void child.kill('SIGKILL'))
   return child
 }

@@ -1,39 +1,54 @@
-/** What `connect()` does without any URL. Each case is a process, because it warns once. */
-import { describe, expect, test } from 'vitest'
+/** What a program does without any URL: it never locks in local files, unless it chose them. */
+import { existsSync } from 'node:fs'
+import { join } from 'node:path'
+import { expect, test } from 'vitest'
 import { Host } from '../harness/helpers/host.ts'
+import { until } from '../harness/helpers/until.ts'
 
-const PRODUCTION = { NODE_ENV: 'production' }
-const POD = { KUBERNETES_SERVICE_HOST: '10.0.0.1' }
-
-const LOCKS = [
+const ENVIRONMENTS: NodeJS.ProcessEnv[] = [
+  {},
+  { NODE_ENV: 'staging' },
+  { NODE_ENV: 'production' },
+  { KUBERNETES_SERVICE_HOST: '127.0.0.1' },
+]
+const TOKEN = `1.${'a'.repeat(22)}`
+const CALLS = [
   "locks.run('a', () => {})",
   "locks.tryRun(['a', 'b'], () => {})",
   "locks.tryAcquire('detached', { detached: true, ttl: '1m' })",
-  `locks.release('a', '1.${'a'.repeat(22)}')`,
+  `locks.release('a', '${TOKEN}')`,
   "locks.mutex('a').run(() => {})",
   "locks.readWriteLock('a').readLock().run(() => {})",
   "locks.semaphore('a', 2).run(() => {})",
-]
-const TASKS = [
   "locks.election('a').run(() => {})",
   "locks.job('a', { cron: '@yearly' }, () => {}).run()",
+  'locks.ping()',
+  "locks.admin.inspect('a')",
+  "locks.admin.inspectJob('a')",
+  'Array.fromAsync(locks.admin.list())',
+  'locks.admin.diagnose()',
 ]
+const NO_URL = /HOLDFAST_URL is not set; set HOLDFAST_URL .* write file:/
+const SUCCESS = { errors: [], stderr: '', hasLocalFiles: true }
 
 interface Program {
-  readonly calls: readonly string[]
-  readonly env: NodeJS.ProcessEnv
+  readonly calls?: readonly string[]
+  readonly env?: NodeJS.ProcessEnv
   readonly entryPoint?: string
   readonly target?: string
+  /** The value that HOLDFAST_URL gets after `connect()`, as from a .env file. */
+  readonly lateUrl?: string
 }
 
-/** Returns the errors of the calls, and the codes of the warnings. */
-async function run({ calls, env, entryPoint = 'holdfast', target = '' }: Program) {
+/** Runs each call, and returns their errors. */
+async function run({ calls = CALLS, env, entryPoint = 'holdfast', target = '', lateUrl }: Program) {
   const host = new Host('one')
   const report = '.catch((error) => console.log(error.code, error.message))'
   host.writeFile(
     'program.mjs',
     `import { connect } from '${entryPoint}'
     const locks = connect(${target})
+    ${lateUrl === undefined ? '' : `process.env.HOLDFAST_URL = '${lateUrl}'`}
     ${calls.map((call) => `await ${call}${report}`).join('\n')}
     await locks.close()`,
   )
@@ -41,45 +56,67 @@ async function run({ calls, env, entryPoint = 'holdfast', target = '' }: Program
   expect(code).toBe(0)
   return {
     errors: stdout.split('\n').filter(Boolean),
-    warnings: stderr.match(/(?<=\[HOLDFAST_)\w+/g) ?? [],
+    stderr,
+    hasLocalFiles: existsSync(join(host.home, '.local')),
   }
 }
 
-describe.each([PRODUCTION, { ...PRODUCTION, ...POD }])('with %j', (env) => {
-  test.each(['', "{ prefix: 'shop:' }"])(
-    'connect(%s) fails each operation, and says what to write',
-    async (target) => {
-      const calls = [...LOCKS, ...TASKS, 'locks.ping()', "locks.admin.inspect('a')"]
-      const error = /^INVALID_CONFIG .*NODE_ENV=production.*Set HOLDFAST_URL.*connect\('file:'\)/
-      expect(await run({ calls, env, target })).toEqual({
-        errors: calls.map(() => expect.stringMatching(error)),
-        warnings: ['NO_URL'],
-      })
-    },
+function refusal(message: RegExp) {
+  const error = new RegExp(`^INVALID_CONFIG .*${message.source}`)
+  return { errors: CALLS.map(() => expect.stringMatching(error)), stderr: '', hasLocalFiles: false }
+}
+
+test.each(ENVIRONMENTS)('with %j, each operation fails, and says what to write', async (env) => {
+  for (const target of ['', "{ prefix: 'shop:' }"])
+    expect(await run({ env, target })).toEqual(refusal(NO_URL))
+})
+
+test.each(['', 'process.env.REDIS_URL', "''"])(
+  'a build that loads connect(%s) prints nothing',
+  async (target) => {
+    const env = { NODE_ENV: 'production' }
+    expect(await run({ calls: [], env, target })).toEqual({ ...SUCCESS, hasLocalFiles: false })
+  },
+)
+
+test.each(ENVIRONMENTS)('with %j, a program that chooses files gets them', async (env) => {
+  expect(await run({ env, target: "'file:'" })).toEqual(SUCCESS)
+  expect(await run({ env: { ...env, HOLDFAST_URL: 'file:' } })).toEqual(SUCCESS)
+  expect(await run({ env, entryPoint: 'holdfast/file' })).toEqual(SUCCESS)
+})
+
+test.each<Program>([
+  { lateUrl: 'file:' },
+  { lateUrl: 'file:', env: { HOLDFAST_URL: '' } },
+  { lateUrl: 'file:', target: 'process.env.HOLDFAST_URL' },
+  { lateUrl: 'memory:', entryPoint: 'holdfast/redis' },
+  { lateUrl: 'file:./locks', entryPoint: 'holdfast/file' },
+])('each operation names a HOLDFAST_URL that came after connect(): %j', async (program) => {
+  expect(await run(program)).toEqual(refusal(/HOLDFAST_URL was set after connect\(\).*--env-file/))
+})
+
+test.each<Program>([
+  { lateUrl: 'file:', entryPoint: 'holdfast/file' },
+  { lateUrl: 'file:./locks', entryPoint: 'holdfast/file', target: "'file:'" },
+])('a late HOLDFAST_URL that would change nothing is no error: %j', async (program) => {
+  expect(await run(program)).toEqual(SUCCESS)
+})
+
+test.each([
+  ['JOB_FAILED', "locks.job('a', { cron: '@yearly' }, () => console.log('ran')).start()"],
+  [
+    'CAMPAIGN_FAILED',
+    "locks.election('a').campaign({ onStartedLeading: () => console.log('ran') })",
+  ],
+])('a task that no code awaits reports the missing URL as %s', async (code, statement) => {
+  const host = new Host('one').writeFile(
+    'program.mjs',
+    `import { connect } from 'holdfast'
+    const locks = connect()
+    ${statement}`,
   )
-})
-
-test.each([...LOCKS, ...TASKS])('in a pod, %s works, and warns once', async (call) => {
-  expect(await run({ calls: [call, call], env: POD })).toEqual({
-    errors: [],
-    warnings: ['LOCAL_BACKEND'],
-  })
-})
-
-test.each<[string, Program]>([
-  ['a local tool', { calls: LOCKS, env: {} }],
-  ['a client that a pod does not use', { calls: [], env: POD }],
-  ...[PRODUCTION, POD].flatMap((env): [string, Program][] => [
-    [`file: with ${JSON.stringify(env)}`, { calls: [...LOCKS, ...TASKS], env, target: "'file:'" }],
-    [
-      `HOLDFAST_URL=file: with ${JSON.stringify(env)}`,
-      { calls: [...LOCKS, ...TASKS], env: { ...env, HOLDFAST_URL: 'file:' } },
-    ],
-    [
-      `holdfast/file with ${JSON.stringify(env)}`,
-      { calls: LOCKS, env, entryPoint: 'holdfast/file' },
-    ],
-  ]),
-])('%s gets neither an error nor a warning', async (_, program) => {
-  expect(await run(program)).toEqual({ errors: [], warnings: [] })
+  const program = host.start([process.execPath, 'program.mjs'])
+  await until(() => NO_URL.test(program.stderr), 'the advice')
+  expect(program.stderr).toContain(`[HOLDFAST_${code}]`)
+  expect(program.stdout).toBe('')
 })

@@ -90,16 +90,15 @@ test.each([['main', main] as const, ...ENTRY_POINTS])(
 test('an error suggests only URLs that its entry point takes', async () => {
   expect(() => redis.connect('http://localhost')).toThrow(/expected one of: memory:, redis:/)
   expect(() => redis.connect('http://localhost')).not.toThrow(/etcd/)
-  const locks = closeAfterTest(redis.connect('', { logger: { warn() {}, debug() {} } }))
+  const locks = closeAfterTest(redis.connect(''))
   await expect(locks.acquire('a')).rejects.toThrow(/such as HOLDFAST_URL$/)
 })
 
 test("without HOLDFAST_URL, a server's entry point does not fall back to local locks", async () => {
   vi.stubEnv('HOLDFAST_URL', undefined)
-  const logger = { warn: vi.fn<() => void>(), debug() {} }
-  const locks = closeAfterTest(redis.connect({ logger }))
-  expect(JSON.stringify(logger.warn.mock.calls)).toContain('HOLDFAST_NO_URL')
+  const locks = closeAfterTest(redis.connect())
   await expect(locks.acquire('a')).rejects.toMatchObject({ code: 'INVALID_CONFIG' })
+  await expect(locks.acquire('a')).rejects.not.toThrow('file:')
   expect(closeAfterTest(file.connect()).admin.backendKind).toBe('file')
 })
 

@@ -291,7 +291,8 @@ describe.skipIf(isMissing)('in workerd', () => {
         async fetch(request, env) {
           const { connect } = await new AsyncLocalStorage().run('request', () => import('holdfast/redis'))
           if (request.url.endsWith('/object')) return new Response(await env.OWNER.getByName('a').run())
-          await using locks = connect(request.url.endsWith('/warn') ? '' : 'memory:')
+          await using locks = connect(request.url.endsWith('/no-url') ? '' : 'memory:')
+          if (request.url.endsWith('/warn')) await locks.tryRun('a', { wait: 5 }, () => {})
           return new Response(await locks.run('a', () => 'ok').catch(({ code }) => code))
         },
       }`
@@ -311,8 +312,12 @@ describe.skipIf(isMissing)('in workerd', () => {
     expect([await get('object'), await get('object')]).toEqual(['ok', 'ok'])
   })
 
+  test('a lock without a URL fails', async () => {
+    expect(await get('no-url')).toBe('INVALID_CONFIG')
+  })
+
   test('a warning reaches the console', async () => {
-    expect(await get('warn')).toBe('INVALID_CONFIG')
-    await expect.poll(() => worker.output).toContain('[HOLDFAST_NO_URL]')
+    expect(await get('warn')).toBe('ok')
+    await expect.poll(() => worker.output).toContain('[HOLDFAST_DURATION_WITHOUT_UNIT]')
   })
 })

@@ -51,11 +51,9 @@ test('rejects another target, and an unknown option', () => {
     expect(() => connect(target as never)).toThrow(error)
 })
 
-test('without a URL, warns and fails on first use', async () => {
+test('without a URL, fails on first use', async () => {
   vi.stubEnv('HOLDFAST_URL', undefined)
-  const logger = { warn: vi.fn<() => void>(), debug() {} }
-  const locks = closeAfterTest(connect({ logger }))
-  expect(JSON.stringify(logger.warn.mock.calls)).toContain('HOLDFAST_NO_URL')
+  const locks = closeAfterTest(connect())
   await expect(locks.acquire('a')).rejects.toMatchObject({ code: 'INVALID_CONFIG' })
 })
 

@@ -85,11 +85,9 @@ test('warnings go to the logger of their client, and not to the process', async 
   void locks.acquire('a').catch(() => {})
   await time.advance(10_000)
   await time.runUntilSettled(locks.close())
-  connect('', { logger })
   expect(lines.map((line) => /^\[(\w+)]/.exec(line)?.[1])).toEqual([
     'HOLDFAST_SLOW_ACQUIRE',
     'HOLDFAST_GRACE_PERIOD_EXCEEDED',
-    'HOLDFAST_NO_URL',
   ])
   expect(processWarnings).toEqual([])
 })
@@ -135,8 +133,10 @@ test('a logger that throws or rejects breaks no lock, and a warning is not lost'
   const throwing = { warn: () => expect.fail(), debug: () => expect.fail() }
   await lockDespiteFailures(throwing)
   await lockDespiteFailures({ ...throwing, debug: () => Promise.reject(new Error('disk full')) })
-  connect('', { logger: throwing })
-  expect(processWarnings).toEqual([expect.stringContaining('HOLDFAST_NO_URL')])
+  const locks = connect('memory:', { logger: throwing })
+  await locks.tryRun('a', { wait: 5 }, () => {})
+  await locks.close()
+  expect(processWarnings).toEqual([expect.stringContaining('HOLDFAST_DURATION_WITHOUT_UNIT')])
 })
 
 test('a logger alone is recognised as options, and is validated', () => {

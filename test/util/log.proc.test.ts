@@ -3,7 +3,7 @@ import { expect, test } from 'vitest'
 
 const PROGRAM = `
   const { connect } = require('holdfast')
-  connect('', { logger: { warn() {}, debug() {} } })
+  connect('memory:', { logger: { warn() {}, debug() {} } }).tryRun('a', { wait: 5 }, () => {})
   const locks = connect('redis://:secret@127.0.0.1:1')
   locks.ping({ timeout: '1m' }).catch(() => locks.close())`
 
@@ -14,7 +14,7 @@ function getStderr(nodeDebug: string, program = PROGRAM): string {
 
 test('NODE_DEBUG=holdfast prints warnings and debug messages', () => {
   const stderr = getStderr('holdfast')
-  expect(stderr).toMatch(/^HOLDFAST \d+: \[HOLDFAST_NO_URL] /m)
+  expect(stderr).toMatch(/^HOLDFAST \d+: \[HOLDFAST_DURATION_WITHOUT_UNIT] /m)
   expect(stderr).toMatch(/^HOLDFAST \d+: could not connect: redis: .*ECONNREFUSED/m)
   expect(stderr).not.toContain('secret')
   expect(getStderr('')).not.toContain('HOLDFAST')

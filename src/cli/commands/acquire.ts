@@ -7,7 +7,7 @@ import { stripControlChars } from '../../util/format.ts'
 import type { CliCommand } from '../args.ts'
 import { COMMON_OPTIONS, DURATION_HELP, defineCommand } from '../args.ts'
 import { EXIT_CODE, ExitError, usageError } from '../exit.ts'
-import { closeClient, openClient, warnIfDefaultBackend } from '../open-client.ts'
+import { closeClient, openClient } from '../open-client.ts'
 import { logInfo, printResult, setLogBlocking } from '../output.ts'
 import { SignalHandler } from '../supervisor/signals.ts'
 import { QUIET_HELP_TEXT, TASK_OPTIONS } from '../supervisor/task.ts'
@@ -54,7 +54,6 @@ export const acquire: CliCommand = defineCommand({
       throw usageError('--ttl is missing; nothing renews this lease, so set one such as --ttl 30m')
     const policy = parseWaitPolicy(values)
     const { waitMs, isQuiet } = policy
-    warnIfDefaultBackend(url)
     const signalHandler = new SignalHandler()
     const { abortSignal: signal } = signalHandler
     const { locks } = await openClient(url)

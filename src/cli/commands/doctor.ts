@@ -5,7 +5,7 @@ import { stripControlChars } from '../../util/format.ts'
 import { getErrorMessage } from '../../util/error-info.ts'
 import type { CliCommand } from '../args.ts'
 import { COMMON_OPTIONS, defineCommand } from '../args.ts'
-import { LOCAL_BACKEND_WARNING, isDefaultBackend, withLockClient } from '../open-client.ts'
+import { withLockClient } from '../open-client.ts'
 import { EXIT_CODE, getExitCode } from '../exit.ts'
 import { formatColumns } from '../terminal.ts'
 import { printResult } from '../output.ts'
@@ -23,10 +23,8 @@ export const doctor: CliCommand = defineCommand({
   async execute({ values: { url } }) {
     const { backendKind, diagnostics } = await withLockClient(url, async (locks) => ({
       backendKind: locks.admin.backendKind,
-      diagnostics: [...(await locks.admin.diagnose().catch(toOutageDiagnosticsOrThrow))],
+      diagnostics: await locks.admin.diagnose().catch(toOutageDiagnosticsOrThrow),
     }))
-    if (isDefaultBackend(url))
-      diagnostics.push({ severity: 'warning', check: 'server', message: LOCAL_BACKEND_WARNING })
     const rows = diagnostics.map(({ severity, check, message }) => {
       return [
         severity === 'error' ? 'ERROR' : severity,

@@ -17,7 +17,7 @@ import type { CliCommand } from '../args.ts'
 import { COMMON_OPTIONS, DURATION_HELP, defineCommand } from '../args.ts'
 import type { ExitStatus } from '../exit.ts'
 import { formatInstant, formatPlanned, suggestJobCommand, toJobJson } from '../format-job.ts'
-import { warnIfDefaultBackend, withLockClient } from '../open-client.ts'
+import { withLockClient } from '../open-client.ts'
 import { logInfo, printResult } from '../output.ts'
 import { checkNameIsNotToken } from '../token.ts'
 
@@ -139,10 +139,7 @@ async function operate<R extends Report>(
   perform: (locks: Locks) => Promise<R>,
 ): Promise<ExitStatus> {
   const { text, job, ...fields } = await withLockClient(url, perform).catch((error: unknown) => {
-    if (getErrorCode(error) === 'JOB_NOT_FOUND') {
-      checkNameIsNotToken(name)
-      warnIfDefaultBackend(url)
-    }
+    if (getErrorCode(error) === 'JOB_NOT_FOUND') checkNameIsNotToken(name)
     throw error
   })
   printResult(`${stripControlChars(name)} ${text}\n`, {

@@ -8,7 +8,7 @@ import { shouldRetryCampaign } from '../../primitives/should-retry-campaign.ts'
 import { subscribe } from '../../telemetry/subscribe.ts'
 import type { CliCommand } from '../args.ts'
 import { COMMON_OPTIONS, DURATION_HELP, defineCommand } from '../args.ts'
-import { closeClient, warnIfDefaultBackend } from '../open-client.ts'
+import { closeClient } from '../open-client.ts'
 import type { ExitStatus } from '../exit.ts'
 import { EXIT_CODE, getExitCode } from '../exit.ts'
 import { runUnderLock } from '../supervisor/run-command.ts'
@@ -28,7 +28,7 @@ export const lead: CliCommand = defineCommand({
   positional: 'NAME',
   summary: 'run a command on one leader',
   description: [
-    'Run the command while this process is the leader of the election NAME. Candidates that use the same server elect one leader. Without --url or HOLDFAST_URL, each machine elects its own.',
+    'Run the command while this process is the leader of the election NAME. Candidates that use the same server elect one leader.',
     'If leadership is lost, holdfast terminates the command before another candidate can be elected. After the command exits, or is terminated by --max-hold, holdfast campaigns again. Once it has joined the election, it also outlasts any error of the server. After TERM or INT, it waits for the command to exit, hands over and exits.',
     CHILD_ENV_HELP_TEXT,
     QUIET_HELP_TEXT,
@@ -45,7 +45,6 @@ export const lead: CliCommand = defineCommand({
   async execute(args) {
     const { url } = args.values
     const task = await createTaskAndOpenClient(url, args)
-    warnIfDefaultBackend(url, true)
     const { locks, signalHandler } = task
     const election = locks.election(task.lockName)
     let hasJoined = false

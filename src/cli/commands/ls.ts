@@ -15,7 +15,7 @@ import { getErrorMessage } from '../../util/error-info.ts'
 import type { CliCommand } from '../args.ts'
 import { COMMON_OPTIONS, defineCommand } from '../args.ts'
 import { assessSelectedLocks } from '../assess-selected-locks.ts'
-import { warnIfDefaultBackend, withLockClient } from '../open-client.ts'
+import { withLockClient } from '../open-client.ts'
 import { describeOverdueRun, formatJobTable, toJobJson } from '../format-job.ts'
 import {
   EXPLANATION_WIDTH,
@@ -55,10 +55,7 @@ export const ls: CliCommand = defineCommand({
       const queues = await Array.fromAsync(locks.admin.list(prefix))
       const jobs = quiet ? [] : await listJobs(locks, prefix, queues)
       const isEmpty = queues.length === 0 && jobs.length === 0
-      if (isEmpty) {
-        checkNameIsNotToken(prefix)
-        warnIfDefaultBackend(url)
-      }
+      if (isEmpty) checkNameIsNotToken(prefix)
       // The locks outside of the prefix can explain a deadlock, or a name that was not found.
       const mayReadOthers = prefix !== '' && !quiet
       const assessed = mayReadOthers

@@ -46,7 +46,7 @@ export const renew: CliCommand = defineCommand({
       return { code: 0 }
     } catch (error) {
       if (!(error instanceof LeaseLostError)) throw error
-      throw tokenRejectedError(name, values.url, error.reason === 'force-released')
+      throw tokenRejectedError(name, error.reason === 'force-released')
     }
   },
 })

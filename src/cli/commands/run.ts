@@ -3,7 +3,7 @@ import type { Lease } from '../../core/lease/lease.ts'
 import { isLockBusyError } from '../../util/error-info.ts'
 import type { CliCommand } from '../args.ts'
 import { COMMON_OPTIONS, DURATION_HELP, defineCommand } from '../args.ts'
-import { closeClient, warnIfDefaultBackend } from '../open-client.ts'
+import { closeClient } from '../open-client.ts'
 import { usageError } from '../exit.ts'
 import { parseSchedule, runJob } from '../run-job.ts'
 import { runUnderLock } from '../supervisor/run-command.ts'
@@ -19,7 +19,7 @@ export const run: CliCommand = defineCommand({
   positional: 'NAME',
   summary: 'hold a lock while a command runs',
   description: [
-    'Hold the lock NAME while the command runs. Without --url or HOLDFAST_URL, the lock is local to the current user on this machine.',
+    'Hold the lock NAME while the command runs. Name the server in --url or HOLDFAST_URL. With the URL file:, the lock is local to the current user on this machine.',
     "Only one command runs under the lock: your shell runs whatever follows &&, ; or | without it. To lock several steps, write -- sh -c 'a && b'.",
     'If the lease cannot be renewed, holdfast terminates the command and its descendants before another process can acquire the lock. It sends --signal, and then KILL after a quarter of --ttl (7.5 s by default).',
     'With --max-hold, holdfast terminates the command in the same way after that time, releases the lock, and exits with 79.',
@@ -65,7 +65,7 @@ export const run: CliCommand = defineCommand({
     },
     {
       text: 'at most two at a time on this machine',
-      line: 'holdfast run gpu --permits 1/2 --wait 10m -- ./train.sh',
+      line: 'holdfast run gpu --url file: --permits 1/2 --wait 10m -- ./train.sh',
     },
     {
       text: 'a shell one-liner',
@@ -84,9 +84,6 @@ export const run: CliCommand = defineCommand({
     // A job needs an exclusive lock: concurrent holders would each run it.
     if (modeFlags.length > 1)
       throw usageError(`${modeFlags.join(' and ')} are mutually exclusive; use only one`)
-    // A job is usually scheduled on several machines, so warn if no URL is set and the lock is
-    // local to this machine.
-    if (isJob) warnIfDefaultBackend(url)
 
     // A non-blocking attempt prints no progress messages, even if it is slow.
     const isQuiet = policy.isQuiet || (isJob ? !waitMs : waitMs === 0)

@@ -4,7 +4,7 @@ import { formatPermitUsage, stripControlChars } from '../../util/format.ts'
 import type { CliCommand } from '../args.ts'
 import { COMMON_OPTIONS, defineCommand } from '../args.ts'
 import { assessSelectedLocks } from '../assess-selected-locks.ts'
-import { inspectQueuesByName, warnIfDefaultBackend, withLockClient } from '../open-client.ts'
+import { inspectQueuesByName, withLockClient } from '../open-client.ts'
 import { formatJobDetails, toJobJson } from '../format-job.ts'
 import { formatAssessedLock, toLockJson } from '../format-lock.ts'
 import { formatResult, logInfo, printOrThrow } from '../output.ts'
@@ -26,10 +26,7 @@ export const show: CliCommand = defineCommand({
         locks.admin.inspectJob(name),
       ])
       const isUnknown = queues.length === 0 && !job
-      if (isUnknown) {
-        checkNameIsNotToken(name)
-        warnIfDefaultBackend(url)
-      }
+      if (isUnknown) checkNameIsNotToken(name)
       const assessed = await assessSelectedLocks(locks, queues)
       return {
         queues: assessed,
