@@ -86,7 +86,7 @@ export class Shutdown {
     return () => this.#closables.remove(node)
   }
 
-  /** Returns a function to call when the lease has ended. */
+  /** Returns a function to call when the lease has ended, and so has any grace period. */
   addLease(lease: LeaseHandle): () => void {
     const node = this.#leases.push(lease)
     if (!this.#removeExitListener && !this.#options.policy.detectsProcessExit) this.#watchExit()
@@ -182,8 +182,9 @@ export class Shutdown {
   #closeLease(lease: LeaseHandle): void {
     const lock = lease.heldLock
     const error = new ClosedError()
-    if (lock.expireIfDue()) return
+    const loss = lock.expireIfDue()
     if (lease.isInCriticalSection) return lease.interrupt(error)
+    if (loss) return lock.leaveGracePeriodToServer()
     lock.markLost(lock.createError('closed', 'ended because the client was closed.', error))
     void lock.release()
   }

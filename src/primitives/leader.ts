@@ -44,11 +44,10 @@ export async function* observeLeader(
 
 function findLeader(snapshot: QueueSnapshot | undefined): Leader | undefined {
   const first = snapshot?.holders[0]
-  // A leader that exceeded `maxHold` stays in the queue briefly (`retained`), so that it can stop
+  if (!first) return undefined
+  const owner = decodeOwnerInfo(first.metadata)
+  // A leader that exceeded `maxHold` stays in the queue for its grace period, so that it can stop
   // before the next term starts. Its own term is over, so report no leader.
-  if (!first || first.retained) return undefined
-  return withToJson({
-    fencingToken: BigInt(first.fencingToken),
-    owner: decodeOwnerInfo(first.metadata),
-  })
+  if (first.retained || (first.heldMs ?? 0) >= (owner.maxHoldMs ?? Infinity)) return undefined
+  return withToJson({ fencingToken: BigInt(first.fencingToken), owner })
 }

@@ -63,14 +63,16 @@ test("a standby polls at the leader's expiry, even right after another poll", as
   expect(next.value).toBeDefined()
 })
 
-test('there is no leader during the margin after the maxHold of a leader', async () => {
+test('there is no leader during the grace period after the maxHold of a leader', async () => {
   const { time, locks, peer } = createWorld()
   await locks.election('a').acquire({ maxHold: '1m' })
   const next = trackOutcome(peer.locks.election('a').acquire())
   await time.advance(61_000)
   expect(await peer.locks.election('a').leader()).toBeUndefined()
-  expect(next.settled).toBe(false)
   await time.advance(3000)
+  expect(await peer.locks.election('a').leader()).toBeUndefined()
+  expect(next.settled).toBe(false)
+  await time.advance(1100)
   expect(next.settled).toBe(true)
 })
 

@@ -50,6 +50,7 @@ const OPTION_VALUES: readonly Options[] = [
 const FREE_AT = 4000
 /** The code holds for this long, until it releases, dies, or is stopped for a while. */
 const HOLD_MS = 6000
+const GRACE_MS = 5000
 const PAUSE_MS = 40_000
 const HORIZON_MS = 60_000
 /** The largest delay of timers and messages. */
@@ -130,13 +131,16 @@ function predict(scenario: Scenario): Expectation {
   if (lostAt < endsAt) {
     observations.push(['max-hold', lostAt])
     if (ending === 'releases') observations.push(['lost', endsAt])
-    return expectNextGrant(lostAt + getMarginMs(options))
+    const [marginEndsAt, graceEndsAt] = [lostAt + getMarginMs(options), lostAt + GRACE_MS]
+    if (marginEndsAt >= graceEndsAt) return expectNextGrant(marginEndsAt)
+    if (ending === 'stays') return expectNextGrant(graceEndsAt)
+    if (ending === 'releases') return expectNextGrant(Math.max(marginEndsAt, endsAt))
   }
   if (ending === 'releases') {
     observations.push(['released', endsAt])
     return expectNextGrant(endsAt)
   }
-  if (ending === 'is stopped')
+  if (ending === 'is stopped' && lostAt >= endsAt)
     observations.push([maxHold < ttl ? 'max-hold' : 'expired', endsAt + PAUSE_MS])
   // The last renewal was at any time of the hold, and the lease ends a ttl after it.
   return ending === 'stays' ? expectNextGrant(Infinity) : expectNextGrant(at + ttl, endsAt + ttl)

@@ -20,6 +20,9 @@
  * 4. Getters never change `state` or call the observer.
  * 5. The observer is called last, because it can re-enter `release()`.
  *
+ * A lease that is lost to `maxHold` keeps its lock on the server until it is released, for `grace`
+ * at most, and for one margin at least. See `grace-period.ts`.
+ *
  * Release requests, the data-loss check and shutdown use this class from outside.
  */
 import type { HeldResult, ReleaseCommand, RenewResult, RequestRef } from '../../contract.ts'
@@ -30,6 +33,7 @@ import { addMs, DISTANT_PAST, earliest, latest, msBetween, NEVER } from '../../r
 import { getErrorMessage } from '../../util/error-info.ts'
 import { formatDuration } from '../../util/format.ts'
 import type { Dispatcher, SendOptions } from '../transport/dispatcher.ts'
+import { GracePeriod } from './grace-period.ts'
 import type { LeaseRenewer, Renewable, RenewalEntry } from './lease-renewer.ts'
 import type { ResolvedOptions } from '../request/options.ts'
 import { getMarginMs, getTtlForValidityMs, getValidityMs } from '../request/options.ts'
@@ -67,6 +71,8 @@ type LeaseConfig = Pick<
 /** The services that a held lock uses. */
 export interface HeldLockDeps {
   readonly clock: { now(): LeaseInstant }
+  /** How long a holder may take to stop after `maxHold`. */
+  readonly graceMs: number
   readonly renewer: Pick<
     LeaseRenewer,
     'add' | 'remove' | 'schedule' | 'scheduleRetry' | 'renewNow' | 'isInFlight' | 'getStalledMs'
@@ -80,6 +86,8 @@ export interface HeldLockObserver {
   /** @param renewError - For `suspended`, why the renewal failed. */
   onStateChange(state: LeaseState, renewError?: unknown): void
   onRenewed(): void
+  /** Called when {@link HeldLock.isInGracePeriod} has become `false`. Runs no application code. */
+  onGracePeriodEnded(): void
   /**
    * Called when `release()` has completed.
    *
@@ -124,6 +132,7 @@ export class HeldLock implements Renewable {
   /** The backend keeps blocking other owners until this time, even after the release. */
   #retainUntil: LeaseInstant = DISTANT_PAST
   #renewal: RenewalEntry | undefined
+  #gracePeriod: GracePeriod | undefined
   #lastRenewError: unknown
   /** Set by `abandon`: creates the error for the coming expiry. */
   #createAbandonedError: (() => LeaseLostError) | undefined
@@ -153,6 +162,11 @@ export class HeldLock implements Renewable {
 
   get isActive(): boolean {
     return this.#state === 'held' || this.#state === 'suspended'
+  }
+
+  /** Whether the lease was lost to `maxHold`, and this client still keeps its lock. */
+  get isInGracePeriod(): boolean {
+    return this.#gracePeriod !== undefined
   }
 
   /** The time at which the lease is lost unless it is renewed first. */
@@ -299,9 +313,11 @@ export class HeldLock implements Renewable {
     else this.#deps.renewer.renewNow(this.#renewal, this.priority, dueAt)
   }
 
-  /** Returns `NEVER` if the lease already lasts until `maxHold`. */
+  /** Returns `NEVER` if the lease already lasts until `maxHold` and through the grace period. */
   #getRenewAt(sentAt: LeaseInstant, grantedTtlMs: number): LeaseInstant {
-    if (this.#validUntil >= this.#maxHoldDeadline) return NEVER
+    const maxHoldAt = this.#maxHoldDeadline
+    if (this.#validUntil >= maxHoldAt && this.#validUntil >= this.#getRenewUntil(maxHoldAt))
+      return NEVER
     return addMs(sentAt, this.#getIntervalMs(Math.min(this.#config.ttlMs, grantedTtlMs)))
   }
 
@@ -320,17 +336,8 @@ export class HeldLock implements Renewable {
   expireIfDue(now: LeaseInstant = this.#deps.clock.now()): LeaseLostError | undefined {
     const error = this.#getLossErrorAt(now)
     if (!error || !this.isActive) return error
-    if (error.reason !== 'max-hold') {
-      this.markLost(error)
-      return error
-    }
-    // Give the holder one safety margin to stop before the next owner starts. Set the retention
-    // first, because an abort listener may call `release()` synchronously.
-    const { marginMs, ttlMs, renewalTtlMs = ttlMs } = this.#config
-    const retainMs = getMarginMs(renewalTtlMs, marginMs)
-    this.#retainUntil = addMs(now, retainMs)
-    this.markLost(error)
-    void this.#sendRelease(retainMs, now)
+    if (error.reason === 'max-hold') this.#endAtMaxHold(error, now)
+    else this.markLost(error)
     return error
   }
 
@@ -350,7 +357,7 @@ export class HeldLock implements Renewable {
    */
   abandon(createError: () => LeaseLostError): void {
     this.expireIfDue()
-    if (!this.isActive) return
+    if (!this.isActive) return this.leaveGracePeriodToServer()
     this.#createAbandonedError = createError
     const { renewalTtlMs } = this.#config
     if (renewalTtlMs !== undefined) {
@@ -391,6 +398,73 @@ export class HeldLock implements Renewable {
     )
   }
 
+  // The grace period after `maxHold`
+
+  /** Sets up the grace period first, because an abort listener may call `release()` at once. */
+  #endAtMaxHold(error: LeaseLostError, now: LeaseInstant): void {
+    // A function can end as soon as its signal aborts, while its query is still being canceled.
+    const retainMs = this.#retentionMs
+    this.#retainUntil = addMs(now, retainMs)
+    // The function of an abandoned lease has had its grace period, since `close`.
+    const hasGracePeriod = this.#deps.graceMs > retainMs && !this.#createAbandonedError
+    if (hasGracePeriod) this.#startGracePeriod(now)
+    this.markLost(error)
+    if (!hasGracePeriod) void this.#sendRelease(retainMs, now)
+  }
+
+  #startGracePeriod(now: LeaseInstant): void {
+    const endsAt = addMs(now, this.#deps.graceMs)
+    this.#deps.renewer.remove(this.#renewal)
+    this.#gracePeriod = new GracePeriod(this.#deps, {
+      ref: this.ref,
+      ttlMs: this.#config.ttlMs,
+      endsAt,
+      renewUntil: this.#getRenewUntil(now),
+      validUntil: this.#validUntil,
+      getValidityMs: (ttlMs) => this.#getValidityMs(ttlMs),
+      getIntervalMs: (ttlMs) => this.#getIntervalMs(ttlMs),
+      onEnd: (isHeld) => this.#releaseFromGracePeriod(isHeld ? endsAt : this.#retainUntil),
+    })
+    // The server may have granted less than the TTL.
+    const intervalMs = Math.min(
+      this.intervalMs,
+      msBetween(this.#renewedAt, this.#validUntil) / RENEWALS_PER_LEASE,
+    )
+    this.#gracePeriod.start(addMs(this.#renewedAt, intervalMs))
+  }
+
+  /** Lets the server retain the lock for the rest of the grace period, if one is in progress. */
+  leaveGracePeriodToServer(): void {
+    if (this.#gracePeriod) this.#releaseFromGracePeriod(this.#gracePeriod.endsAt)
+  }
+
+  #releaseFromGracePeriod(retainUntil: LeaseInstant): void {
+    const now = this.#deps.clock.now()
+    this.#stopGracePeriod()
+    void this.#sendRelease(Math.max(0, msBetween(now, retainUntil)), now)
+  }
+
+  #stopGracePeriod(): void {
+    if (!this.#gracePeriod) return
+    this.#gracePeriod.stop()
+    this.#gracePeriod = undefined
+    this.#observer.onGracePeriodEnded()
+  }
+
+  /**
+   * Returns until when the lock is renewed if its signal aborts at `abortedAt`. The last margin is
+   * left to the server, because `run` rejects at the end of `grace`, which may end the process.
+   */
+  #getRenewUntil(abortedAt: LeaseInstant): LeaseInstant {
+    return addMs(abortedAt, this.#deps.graceMs - this.#retentionMs)
+  }
+
+  /** The least time for which the lock outlasts `maxHold`: one margin. */
+  get #retentionMs(): number {
+    const { marginMs, ttlMs, renewalTtlMs = ttlMs } = this.#config
+    return getMarginMs(renewalTtlMs, marginMs)
+  }
+
   // Release
 
   /**
@@ -408,6 +482,7 @@ export class HeldLock implements Renewable {
     const wasActive = this.isActive
     this.#lossError ??= loss
     this.#deps.renewer.remove(this.#renewal)
+    this.#stopGracePeriod()
     this.#releasePromise = this.#confirmRelease(wasActive, now)
     if (wasActive) this.#transitionTo('released')
     return this.#releasePromise

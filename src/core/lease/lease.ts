@@ -47,7 +47,10 @@ export interface LeaseDeps extends HeldLockDeps {
   readonly retrier: Retrier
   readonly log: Log
   readonly longHolds: LongHoldReporter
-  /** Returns a function that is called when the lease is lost or released, before its listeners. */
+  /**
+   * Returns a function that is called when the lease is lost or released, before its listeners. It
+   * is called again when the grace period after `maxHold` ends.
+   */
   onStart(lease: LeaseHandle): () => void
   /** Called when the application first listens for `release-requested`. */
   watchReleaseRequests(lease: LeaseHandle): void
@@ -574,6 +577,10 @@ export class LeaseHandle extends BaseLeaseHandle implements Lease, InternalLease
       ...this.#getEventFields(),
       remainingMs: this.remainingMs,
     }))
+  }
+
+  onGracePeriodEnded(): void {
+    this.#onEnd?.()
   }
 
   #publishIfUnbounded(): void {

@@ -133,3 +133,45 @@ describe.skipIf(!clock)("a step of the server's clock", () => {
     expect(next.fencingToken).toBeGreaterThan(expired.fencingToken)
   })
 })
+
+describe('a name whose leases have reached maxHold stays no longer than a released one', () => {
+  // The margin keeps the lease retained, so that no later command can clean up after it.
+  const OVERDUE = { maxHold: '1s', margin: '2m', ttl: '3m' } as const
+
+  async function waitUntilRetained(locks: Locks, count: number): Promise<void> {
+    const countRetained = async (): Promise<number | undefined> =>
+      (await locks.admin.inspect('a'))?.holders.filter(({ retained }) => retained).length
+    await expect.poll(countRetained, { timeout: MINUTE_MS }).toBe(count)
+  }
+
+  test.each(['', '?plainKeys=*'])('a mutex on redis://host%s', async (query) => {
+    const locks = open(query)
+    await locks.acquire('a', OVERDUE)
+    await waitUntilRetained(locks, 1)
+    expect(await readHoursLeft()).toBe(0)
+  })
+
+  test('after its waiter has given up', async () => {
+    const locks = open()
+    await locks.acquire('a', OVERDUE)
+    await waitUntilRetained(locks, 1)
+    const controller = new AbortController()
+    const waiter = locks.acquire('a', { signal: controller.signal }).catch(() => {})
+    await expect.poll(readHoursLeft, { timeout: MINUTE_MS }).toBe(24)
+    controller.abort()
+    await waiter
+    await locks.close()
+    expect(await readHoursLeft()).toBe(0)
+  })
+
+  test.each([0, 1, 2])('after reader %i, the only healthy one, has released', async (index) => {
+    const locks = open()
+    const readLock = locks.readWriteLock('a').readLock()
+    const leases = []
+    for (const each of [0, 1, 2]) leases.push(await readLock.acquire(each === index ? {} : OVERDUE))
+    await waitUntilRetained(locks, 2)
+    expect(await readHoursLeft()).toBe(24)
+    await leases[index]!.release()
+    expect(await readHoursLeft()).toBe(0)
+  })
+})

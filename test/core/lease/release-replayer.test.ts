@@ -118,13 +118,13 @@ test('a release that only a retry has confirmed is replayed', async () => {
 
 test('a retention ends when it would have without the failover', async () => {
   const { time, server, locks, peer, failOver } = setUp()
-  await locks.acquire('a', { maxHold: '1s', margin: '4s' })
+  await locks.acquire('a', { maxHold: '1s', margin: '6s' })
   const restore = server.snapshot()
   await time.advance(2000)
   failOver(restore)
   await time.advance(1000)
   const [holder] = (await peer.admin.inspect('a'))?.holders ?? []
-  expect(holder).toMatchObject({ retained: true, remainingMs: expect.closeTo(2000, -1) })
+  expect(holder).toMatchObject({ retained: true, remainingMs: expect.closeTo(4000, -1) })
 })
 
 test('a replay does not end a later hold of the same client', async () => {

@@ -52,6 +52,8 @@ export interface AcquireRequest<L> {
   readonly names: readonly string[]
   readonly waits: boolean
   readonly shape?: LockShape
+  /** The lease's TTL, which the check of the grace period after `maxHold` needs. */
+  readonly ttlMs?: number
   /** @param id - The hold's id in the history. Use it as the label, so that `inspect` shows it. */
   readonly take: (id: string) => Promise<L | undefined>
   /** Returns the fencing token for each name. */
@@ -88,7 +90,9 @@ export class LeaseRecorder {
     const taken = await this.#take(request)
     if (!taken) return undefined
     const { lease, id, parts } = taken
-    return this.#watch(lease, id, parts, request.fencingTokens(lease), request.shape ?? EXCLUSIVE)
+    const { shape = EXCLUSIVE, ttlMs } = request
+    const fields = { ...shape, ...(ttlMs !== undefined && { initialTtlMs: ttlMs }) }
+    return this.#watch(lease, id, parts, request.fencingTokens(lease), fields)
   }
 
   /** Like `acquire`, for a detached lease. Returns what another process needs to take it over. */
@@ -144,7 +148,7 @@ export class LeaseRecorder {
     id: string,
     parts: readonly { readonly name: string; readonly hold: string }[],
     fencingTokens: readonly bigint[],
-    shape: LockShape,
+    shape: LockShape & { readonly initialTtlMs?: number },
   ): Hold<L> {
     // Read the clock first, because the recorded deadline may be too early and never too late.
     const until = hostNow() + lease.remainingMs

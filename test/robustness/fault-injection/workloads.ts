@@ -257,17 +257,23 @@ interface WorkloadRequest<L> extends Pick<AcquireRequest<L>, 'names' | 'fencingT
   readonly take: (options: AcquireOptions) => Promise<L>
 }
 
-function acquire<L extends ObservedLease>(
+/** Occasionally sets a `maxHold`, and returns the hold only when that and a margin have passed. */
+async function acquire<L extends ObservedLease>(
   context: WorkloadContext,
   { take, ...request }: WorkloadRequest<L>,
 ): Promise<Hold<L> | undefined> {
-  return withRandomWait(context, (options) =>
+  const { random, ttlMs } = context
+  const limit = random() < 0.01 ? { maxHold: ttlMs / 20 } : undefined
+  const hold = await withRandomWait(context, (options) =>
     context.recorder.acquire({
       ...request,
+      ttlMs,
       waits: options.wait !== 0,
-      take: (label): Promise<L | undefined> => take({ label, ...options }),
+      take: (label): Promise<L | undefined> => take({ label, ...options, ...limit }),
     }),
   )
+  if (hold && limit) await sleep(0.4 * ttlMs)
+  return hold
 }
 
 /**

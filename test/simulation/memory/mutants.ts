@@ -241,6 +241,18 @@ export const memoryMutants: readonly Mutant[] = [
     firstSeed: 162,
   },
   {
+    name: 'grace-ends-after-a-margin',
+    description: 'after maxHold, the next holder starts while the function is still stopping',
+    patches: [
+      {
+        file: 'core/lease/held-lock.ts',
+        find: 'this.#deps.graceMs > retainMs &&',
+        replace: 'false &&',
+      },
+    ],
+    maxSeeds: 400,
+  },
+  {
     name: 'lost-comes-back',
     description: 'a late reply revives a lease that was reported lost',
     patches: [

@@ -34,9 +34,9 @@
 -- Commands take O(log n) time in the length of the queue. Only `inspect` and a sweep take O(n). A
 -- sweep is due when a request may have expired: on a busy lock, about once per claim timeout.
 --
--- Every key has a TTL. A name is forgotten a minute after its last release, or a day or two after
--- a lease that was not released: an hour with `shortRetention`. Until then, fencing tokens increase
--- even if the server's clock steps back.
+-- Every key has a TTL. A name is forgotten a minute after its last release or `retainMs`, or a day
+-- or two after a lease that was not released: an hour with `shortRetention`. Until then, fencing
+-- tokens increase even if the server's clock steps back.
 
 local call = redis.call
 local serverTime = call('TIME')
@@ -219,6 +219,8 @@ local MAX_HOLDERS_SCANNED = 100
 local HOLDERS_SAMPLED = 10
 -- Marks the additional tombstone that records a force release.
 local FORCE_RELEASED_PREFIX = 'force-released:'
+-- How the owner token of a retained request starts.
+local RETAINED_PREFIX = 'retained:'
 
 local clientNow = ARGV[1] + 0
 local headKey = KEYS[1]
@@ -238,6 +240,7 @@ local savedAt         -- The server's time at the last write. Detects a backward
 local minExpiry       -- No request expires before this time.
 local keepUntil       -- No request needs the keys after this time. See `getRetention`.
 local inlineRequest   -- The only request, if it is stored in the head and not in the other keys.
+local hasShrunk       -- Whether a request was removed, which may have needed the keys the longest.
 
 -- The time until the earliest holder expires, or nil if unknown. It is kept between the commands of
 -- a batch until a holder changes, so that a client's waiters scan the holders only once.
@@ -322,6 +325,9 @@ end
 
 -- Returns how long the keys must outlive this request, unless it is released.
 local function getRetention(request)
+  if request.isRetained then
+    return 0
+  end
   if string.find(request.ownerJson, SHORT_RETENTION_FLAG, 1, true) then
     return SHORT_RETENTION
   end
@@ -337,6 +343,7 @@ local function loadQueue()
   minExpiry = 0
   keepUntil = 0
   inlineRequest = nil
+  hasShrunk = false
   resetCounts()
 
   local head = call('GET', headKey)
@@ -377,8 +384,29 @@ local function loadQueue()
   end
 end
 
+-- If all requests are retained, returns when the last one ends. No later command may come, so their
+-- keys would otherwise stay as long as those of a crashed holder. Starts with the newest request,
+-- which is the least likely to be retained.
+local function getEndOfRetentions()
+  if inlineRequest then
+    return inlineRequest.isRetained and inlineRequest.expiresAt
+  end
+  local endsAt = 0
+  for position = requestCount - 1, 0, -1 do
+    local ownerToken = call('ZRANGE', orderKey, position, position)[1]
+    if string.sub(ownerToken, 1, #RETAINED_PREFIX) ~= RETAINED_PREFIX then
+      return nil
+    end
+    endsAt = math.max(endsAt, decodeRequest(call('HGET', requestsKey, ownerToken), 0).expiresAt)
+  end
+  return endsAt
+end
+
 local function saveQueue()
   local hasRequests = requestCount > 0
+  if hasShrunk and hasRequests and holderCount == requestCount then
+    keepUntil = getEndOfRetentions() or keepUntil
+  end
   local keepRequestsUntil = hasRequests and keepUntil or 0
   local neededUntil = math.max(now, lastToken, keepTokenUntil, tombstonesUntil, keepRequestsUntil)
   local keyTtlMs = math.ceil((neededUntil - now + IDLE_RETENTION) / 1000)
@@ -463,6 +491,7 @@ local function removeRequest(request, isInvoluntary)
     call('HDEL', requestsKey, request.ownerToken)
   end
   requestCount = requestCount - 1
+  hasShrunk = true
   if request.grantedAt then
     holderExpiry = nil
     holderCount = holderCount - 1
@@ -778,7 +807,7 @@ function handlers.release(args, ownerToken, nextOwnerToken)
   removeRequest(request, false)
   if request.grantedAt and retainFor and retainFor > 0 then
     -- No client has this owner token, so the request can no longer be renewed or released.
-    request.ownerToken = string.format('retained:%.0f', request.fencingToken)
+    request.ownerToken = RETAINED_PREFIX .. string.format('%.0f', request.fencingToken)
     request.isRetained = true
     request.claimTimeout = nil
     grantLock(request, retainFor)

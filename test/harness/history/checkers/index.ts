@@ -7,6 +7,8 @@ import { exclusion } from './exclusion.ts'
 import { fencingTokenOrder } from './fencing-token-order.ts'
 import { fifoOrder } from './fifo-order.ts'
 import { fencedRegister } from './fenced-register.ts'
+import type { GraceOptions } from './grace.ts'
+import { grace } from './grace.ts'
 import { handover } from './handover.ts'
 import type { LivenessOptions } from './liveness.ts'
 import { liveness } from './liveness.ts'
@@ -17,7 +19,7 @@ import { leaks } from './leaks.ts'
 import type { LossDetectionOptions } from './loss-detection.ts'
 import { lossDetection } from './loss-detection.ts'
 
-export interface CheckOptions extends LivenessOptions, LossDetectionOptions {
+export interface CheckOptions extends GraceOptions, LivenessOptions, LossDetectionOptions {
   /** The names of the registers that check fencing tokens. Other registers may lose updates. */
   readonly fencedRegisters: ReadonlySet<string>
 }
@@ -29,6 +31,7 @@ export function check(
 ): Violation[] {
   return [
     ...exclusion(history),
+    ...grace(history, options, cases),
     ...lockDelay(history, cases),
     ...serverGrant(history, cases),
     ...detached(history, cases),
