@@ -38,6 +38,8 @@ export const tracingChannel = (): object => ({ tracePromise: <R>(fn: () => R): R
 
 export const debuglog = (): object => Object.assign(() => {}, { enabled: false })
 
+export const types = { isPromise: (value: unknown): boolean => value instanceof Promise }
+
 export const getEventListeners = (): readonly [] => []
 
 const missing = (): never => {
@@ -58,6 +60,6 @@ export const constants = {}
 export const { clearInterval, setInterval, setTimeout } = globalThis
 
 Object.assign(globalThis, {
-  process: { env: {}, nextTick: missing, emitWarning: console.warn },
+  process: { env: {}, nextTick: missing, on() {}, emitWarning: console.warn },
   Buffer: { byteLength: (text: string) => text.length },
 })

@@ -18,7 +18,7 @@ import { formatQueueName } from '../core/request/options.ts'
 import { ClosedError, HoldfastError, LeaseLostError } from '../errors.ts'
 import { checkArguments } from '../util/check-arguments.ts'
 import { parseDuration } from '../util/duration.ts'
-import { checkNotGenerator, warnIfUnfinished } from '../util/unfinished-work.ts'
+import { checkNotGenerator, finishWork } from '../util/unfinished-work.ts'
 import { warnIfWaitInSeconds } from '../util/unit-warning.ts'
 import { checkOptionNames } from '../util/validate.ts'
 import { replaceTask } from '../primitives/background-task.ts'
@@ -130,9 +130,10 @@ async function runClaimed<T>(
   const work = async (): Promise<JobResult<T>> => {
     const { scheduledAt } = claim
     const value = await fn({ scheduledAt, attempt, isTriggered, signal: lease.signal, lease })
+    const unfinished = finishWork(lease.name, value)
+    if (unfinished) await unfinished
     returned = { result: value }
     endsWithCommit = lease.transactions?.hasJustCommitted === true
-    warnIfUnfinished(client.log, lease.name, value)
     stopWatchingExit()
     stopWatchingRequests()
     stopWatchingLoss()

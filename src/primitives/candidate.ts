@@ -12,7 +12,7 @@ import type { LeaseOptions } from '../core/request/options.ts'
 import type { HoldfastError, LeaseLostError } from '../errors.ts'
 import { onAbort } from '../util/abort.ts'
 import { getErrorCode } from '../util/error-info.ts'
-import { warnIfUnfinished } from '../util/unfinished-work.ts'
+import { checkNotLazy, finishWork } from '../util/unfinished-work.ts'
 import type { BackgroundTask } from './background-task.ts'
 import { replaceTask } from './background-task.ts'
 import type { Leader } from './leader.ts'
@@ -198,8 +198,8 @@ function createCampaignTask(
     currentTerm = term
     await invokeCallback(
       term,
-      async () =>
-        warnIfUnfinished(client.log, name, await onStartedLeading(term), { keepsLock: true }),
+      // Promises in an array may go on, because the term outlasts this callback.
+      async () => checkNotLazy(name, await onStartedLeading(term)),
       (error) => {
         markFailed(error)
         leaderFailureChannel.publish({ lockName: name, kind: 'election' })
@@ -209,7 +209,7 @@ function createCampaignTask(
     const termSignal = term.signal
     if (!termSignal.aborted) await new Promise<void>((resolve) => onAbort(termSignal, resolve))
     await invokeCallback(term, async () =>
-      warnIfUnfinished(client.log, name, await onStoppedLeading?.(termSignal.reason)),
+      finishWork(name, await onStoppedLeading?.(termSignal.reason)),
     )
   }
 

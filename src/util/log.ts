@@ -18,9 +18,6 @@ import { WarningLimiter } from './warning-limiter.ts'
  *   A leader that an operator has removed campaigns again. To keep it out, stop its process.
  * - `HOLDFAST_GRACE_PERIOD_EXCEEDED`: a function or a leader is still running `grace` after its
  *   signal aborted. Make it stop on the signal, or set a longer `grace`.
- * - `HOLDFAST_UNFINISHED_WORK`: a critical section has returned an async generator, an Observable
- *   or an array of promises, whose work does not run under the lock. Await the work, or acquire the
- *   lock inside the generator. Each client emits it at most once an hour.
  * - `HOLDFAST_JOB_FAILED`: an attempt of a started job threw or was interrupted, or the job cannot
  *   reach the server. It is also emitted by the process that finds a crashed attempt.
  * - `HOLDFAST_JOB_COMPLETION_UNCONFIRMED`: a run succeeded, but the server did not confirm its

@@ -104,6 +104,32 @@ describe.runIf(server)('on PostgreSQL', () => {
     expect(await readWrites()).toEqual([1, 2])
   })
 
+  test('the commit waits for an array of promises, and one rejection rolls back', async () => {
+    const { transaction } = postgresGuard(openPool())
+    async function insertLater(tx: pg.PoolClient, id: number): Promise<void> {
+      await tx.query('SELECT 1')
+      if (id === 4) throw new Error('bad row')
+      await tx.query(`INSERT INTO writes VALUES (${id})`)
+    }
+    await transaction(holder(1n), (tx) => [insertLater(tx, 1), insertLater(tx, 2)])
+    const failing = transaction(holder(1n), (tx) => [insertLater(tx, 3), insertLater(tx, 4)])
+    await expect(failing).rejects.toThrow('bad row')
+    expect(await readWrites()).toEqual([1, 2])
+  })
+
+  test('a function that returns lazy work is rolled back, and that work never runs', async () => {
+    // eslint-disable-next-line unicorn/no-thenable -- stands in for a query builder
+    const builder = { then: vi.fn() }
+    for (const lazy of [[builder], (async function* () {})()]) {
+      const failing = postgresGuard(openPool()).transaction(holder(1n), async (tx) => {
+        await tx.query(INSERT_SQL)
+        return lazy
+      })
+      await expect(failing).rejects.toMatchObject({ code: 'INVALID_ARGUMENT' })
+    }
+    expect([await readWrites(), builder.then.mock.calls]).toEqual([[], []])
+  })
+
   test('Kysely commits and rejects a stale holder, and no view of tx bypasses the gate', async () => {
     const pool = openPool()
     const kysely = new Kysely<{ writes: { id: number } }>({

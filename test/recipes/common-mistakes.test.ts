@@ -6,10 +6,7 @@ import { readCodeBlocks } from '../../tools/docs/pages.ts'
 import { runModule } from './helpers/run-module.ts'
 
 const DAY_MS = 86_400_000
-// The example with `readline` ends its process, so common-mistakes.proc.test.ts runs it.
-const blocks = readCodeBlocks('docs/common-mistakes.md').filter(
-  ({ isMultiHost, code }) => isMultiHost && !code.includes('createInterface'),
-)
+const blocks = readCodeBlocks('docs/common-mistakes.md').filter(({ isMultiHost }) => isMultiHost)
 
 function createWorld() {
   const time = simulatedTime()

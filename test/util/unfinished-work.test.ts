@@ -1,11 +1,12 @@
 /** Critical sections that return before their work is done. */
+import assert from 'node:assert'
 import { Readable } from 'node:stream'
 import { runInNewContext } from 'node:vm'
 import pg from 'pg'
-import { describe, expect, onTestFinished, test } from 'vitest'
+import { describe, expect, onTestFinished, test, vi } from 'vitest'
 import { postgresGuard } from '../../src/fencing/index.ts'
 import type { Locks } from '../../src/index.ts'
-import { collectWarnings, createWorld } from '../harness/helpers/world.ts'
+import { createWorld, trackOutcome } from '../harness/helpers/world.ts'
 
 async function* generateAsync(): AsyncGenerator<number> {
   yield 1
@@ -18,7 +19,10 @@ function* generate(): Generator<number> {
 const RECIPE = /maxHold.*try\/finally.*frameworks\.md#async-generators/
 const REFUSAL = { code: 'INVALID_ARGUMENT', message: expect.stringMatching(RECIPE) }
 
-const METHODS: Record<string, (locks: Locks, fn: () => unknown, name: string) => unknown> = {
+/** Calls `fn` under the lock `name`. Rejects with the error that the application would receive. */
+type Method = (locks: Locks, fn: () => unknown, name: string) => Promise<unknown>
+
+const METHODS: Record<string, Method> = {
   run: (locks, fn, name) => locks.run(name, fn),
   tryRun: (locks, fn, name) => locks.tryRun(name, { ttl: '1m' }, fn),
   'a multi-lock': (locks, fn, name) => locks.run([name, 'z'], fn),
@@ -28,13 +32,19 @@ const METHODS: Record<string, (locks: Locks, fn: () => unknown, name: string) =>
   'a job': (locks, fn, name) => locks.job(name, { cron: '@daily' }, fn).run(),
   'a term': (locks, fn, name) => locks.election(name).run(fn),
   'a started job': (locks, fn, name) =>
-    locks.job(name, { cron: '@daily' }, fn).start({ immediately: true }),
-  onStartedLeading: (locks, fn, name) => locks.election(name).campaign({ onStartedLeading: fn }),
+    new Promise((_, onError) => {
+      locks.job(name, { cron: '@daily' }, fn).start({ immediately: true, attempts: 1, onError })
+    }),
+  onStartedLeading: (locks, fn, name) =>
+    new Promise((_, onError) => {
+      locks.election(name).campaign({ onStartedLeading: fn, onError })
+    }),
   onStoppedLeading(locks, fn, name) {
     const candidate = locks.election(name).campaign({
       onStartedLeading: (): Promise<void> => candidate.stop(),
       onStoppedLeading: fn,
     })
+    return candidate.done
   },
 }
 
@@ -55,73 +65,146 @@ const FINISHED_RESULTS = [
   { subscribe() {}, publish() {} },
   Readable.from([1]),
   new ReadableStream(),
-  generate(),
+  new Response('a body'),
+  new Set([1]).values(),
+  { rows: generateAsync(), saves: [new Promise(() => {})] },
   { '@@observable'() {}, subscribe() {}, next() {} },
   new Proxy({}, { get: throwForAnyKey }),
+  [new Proxy({}, { get: () => assert.fail('no such column') })],
   [revoked.proxy],
+  Object.assign([], { 4_000_000_000: 'a sparse row' }),
   null,
 ]
 
-async function collectWarningsFor(
-  call: (typeof METHODS)[string],
-  result: unknown,
-): Promise<string[]> {
-  const warnings: string[] = []
-  const { locks, time } = createWorld({
-    logger: { warn: (line) => warnings.push(line), debug() {} },
-  })
-  for (const name of ['a', 'b']) {
-    call(locks, () => result, name)
-    await time.advance(1000)
+/** Calls a function that returns `result`, and tells how far that call has come. */
+async function callWith(method: Method, result: unknown) {
+  const world = createWorld({ logger: { warn() {}, debug() {} } })
+  const outcome = trackOutcome(method(world.locks, () => result, 'a'))
+  await world.time.advance(1000)
+  const isHeld = async (): Promise<boolean> => {
+    const kinds = ['lock', 'semaphore', 'election'] as const
+    const queues = kinds.map((kind) => world.peer.locks.admin.inspect('a', { kind }))
+    return (await Promise.all(queues)).some(Boolean)
   }
-  return warnings
+  return { ...world, outcome, isHeld }
 }
 
-describe.each(Object.entries(METHODS))('%s', (method, call) => {
+/** A query builder, which runs its query at each `then`. */
+function createBuilder() {
+  // eslint-disable-next-line unicorn/no-thenable -- that is what the test is about
+  return { [Symbol.toStringTag]: 'Promise', then: vi.fn() }
+}
+
+const refusal = (pattern: RegExp) => ({
+  code: 'INVALID_ARGUMENT',
+  message: expect.stringMatching(pattern),
+})
+
+/** A started job wraps the error of its function. */
+const unwrap = (error: unknown): unknown => (error as Error | undefined)?.cause ?? error
+
+describe.each(Object.entries(METHODS))('%s', (methodName, method) => {
   test('refuses a generator function before it sends anything', async () => {
     const { locks, calls, time } = createWorld()
     for (const fn of [generateAsync, generate, generateAsync.bind(undefined)])
-      await expect(async () => call(locks, fn, 'a')).rejects.toMatchObject(REFUSAL)
+      await expect(async () => method(locks, fn, 'a')).rejects.toMatchObject(REFUSAL)
     await time.advance(1000)
     expect(calls).toEqual([])
   })
 
-  test('warns once if its function returns an async generator', async () => {
-    const warnings = collectWarnings()
-    const { locks, time } = createWorld()
-    for (const name of ['a', 'b']) {
-      call(locks, async () => generateAsync(), name)
-      await time.advance(1000)
+  test('refuses a generator', async () => {
+    for (const generator of [generateAsync(), generate()]) {
+      const { outcome } = await callWith(method, generator)
+      expect(unwrap(outcome.error)).toBeInstanceOf(TypeError)
+      expect(unwrap(outcome.error)).toMatchObject(REFUSAL)
     }
-    expect(warnings).toEqual([expect.stringMatching(/^HOLDFAST_UNFINISHED_WORK: .*"a"/)])
-    expect(warnings[0]).toMatch(RECIPE)
   })
 
-  test('warns once if its function returns an Observable', async () => {
-    expect(await collectWarningsFor(call, { subscribe() {}, '@@observable'() {} })).toEqual([
-      expect.stringMatching(/UNFINISHED_WORK.*"a".*an Observable.*lastValueFrom/),
-    ])
+  test('refuses an Observable', async () => {
+    const { outcome } = await callWith(method, { subscribe() {}, '@@observable'() {} })
+    expect(unwrap(outcome.error)).toMatchObject(refusal(/"a".*an Observable.*lastValueFrom/))
   })
 
-  test('warns once of an array of promises, unless its lease outlasts the function', async () => {
-    const warning = expect.stringMatching(/UNFINISHED_WORK.*"a".*array of promises.*Promise\.all/)
-    for (const promise of [Promise.resolve(), runInNewContext('Promise.resolve()') as unknown])
-      expect(await collectWarningsFor(call, [promise])).toEqual(
-        method === 'onStartedLeading' ? [] : [warning],
-      )
-  })
-
-  test('does not warn of rows, a client, a Subject, a stream or an iterator', async () => {
+  test('accepts rows, a client, a Subject, a stream, an iterator and any object', async () => {
     for (const result of FINISHED_RESULTS)
-      expect(await collectWarningsFor(call, result)).toEqual([])
+      expect((await callWith(method, result)).outcome.error).toBeUndefined()
   })
+
+  describe.skipIf(methodName === 'onStartedLeading')('with an array', () => {
+    test('holds the lock until each promise has resolved, from any realm', async () => {
+      const first = Promise.withResolvers<void>()
+      const second = runInNewContext('Promise.withResolvers()') as typeof first
+      const result = ['a cached row', first.promise, undefined, second.promise]
+      const { time, outcome, isHeld } = await callWith(method, result)
+      for (const { resolve } of [first, second]) {
+        expect([await isHeld(), outcome.settled]).toEqual([true, false])
+        resolve()
+        await time.advance(1000)
+      }
+      expect([await isHeld(), outcome.error]).toEqual([false, undefined])
+    })
+
+    test('fails with the earliest error, when no promise is pending', async () => {
+      const [late, early] = [Promise.withResolvers(), Promise.withResolvers()]
+      const { time, outcome, isHeld } = await callWith(method, [late.promise, early.promise])
+      early.reject(new Error('early'))
+      await time.advance(1000)
+      expect([await isHeld(), outcome.settled]).toEqual([true, false])
+      late.reject(new Error('late'))
+      await time.advance(1000)
+      expect([await isHeld(), unwrap(outcome.error)]).toEqual([false, new Error('early')])
+    })
+
+    test('refuses other thenables without running them, after its promises', async () => {
+      const [builder, save] = [createBuilder(), Promise.withResolvers<void>()]
+      const { time, outcome, isHeld } = await callWith(method, [save.promise, builder])
+      expect([await isHeld(), outcome.settled]).toEqual([true, false])
+      save.resolve()
+      await time.advance(1000)
+      expect(unwrap(outcome.error)).toMatchObject(refusal(/"a".*array of queries.*Promise\.all/))
+      expect(builder.then).not.toHaveBeenCalled()
+    })
+  })
+})
+
+test('run returns the array itself, and calls then of a lazy promise once', async () => {
+  const lazy = new (class extends Promise<number> {})((resolve) => resolve(1))
+  const then = vi.spyOn(lazy, 'then')
+  const result = [lazy]
+  expect((await callWith(METHODS['run']!, result)).outcome.value).toBe(result)
+  expect(then).toHaveBeenCalledOnce()
+})
+
+test('onStoppedLeading can end the promises that onStartedLeading has returned', async () => {
+  const { locks, time } = createWorld()
+  const consumer = Promise.withResolvers()
+  const candidate = locks.election('a').campaign({
+    onStartedLeading: () => [consumer.promise],
+    onStoppedLeading: consumer.resolve,
+  })
+  await time.advance(1000)
+  await time.runUntilSettled(candidate.stop())
+  expect(await consumer.promise).toMatchObject({ code: 'STOPPED' })
+})
+
+test.for([
+  ['a rejected promise', () => [Promise.reject(new Error('no paper'))]],
+  ['a generator', () => generateAsync()],
+  ['a query builder', () => [createBuilder()]],
+] as const)('a job that returns %s is not recorded as done', async ([, fn]) => {
+  const { locks, peer, time } = createWorld()
+  const failing = locks.job<unknown>('a', { cron: '@daily' }, fn).run()
+  await expect(time.runUntilSettled(failing)).rejects.toThrow(/no paper|has returned/)
+  const retry = peer.locks.job('a', { cron: '@daily' }, ({ attempt }) => attempt).run()
+  expect(await time.runUntilSettled(retry)).toMatchObject({ status: 'ran', value: 2 })
 })
 
 test('an Observable is recognized by the symbol of a polyfill too', async () => {
   const observable = Symbol('observable')
   Reflect.set(Symbol, 'observable', observable)
   onTestFinished(() => void Reflect.deleteProperty(Symbol, 'observable'))
-  expect(await collectWarningsFor(METHODS['run']!, { [observable]() {} })).toHaveLength(1)
+  const { outcome } = await callWith(METHODS['run']!, { [observable]() {} })
+  expect(outcome.error).toMatchObject(refusal(/an Observable/))
 })
 
 test('a guard refuses a generator function before it connects', async () => {
@@ -130,16 +213,10 @@ test('a guard refuses a generator function before it connects', async () => {
   await expect(transaction).rejects.toMatchObject(REFUSAL)
 })
 
-test('a result that cannot be inspected is returned, and its lock is released', async () => {
+test('run returns finished work unchanged, and releases its lock', async () => {
   const { locks, isFree } = createWorld()
-  expect((await locks.run('a', () => [revoked.proxy])).length).toBe(1)
-  expect(await isFree('a')).toBe(true)
-})
-
-test('a function may return a stream or an iterator', async () => {
-  const warnings = collectWarnings()
-  const { locks } = createWorld()
-  for (const result of [Readable.from([1]), new ReadableStream(), generate(), null])
-    expect(await locks.run('a', () => result)).toBe(result)
-  expect(warnings).toEqual([])
+  for (const result of FINISHED_RESULTS) {
+    expect((await locks.run('a', () => result)) === result).toBe(true)
+    expect(await isFree('a')).toBe(true)
+  }
 })

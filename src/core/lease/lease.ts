@@ -69,10 +69,9 @@ export interface BaseLease extends AsyncDisposable {
    * is then still held, so that the function can save its work.
    *
    * Aborts with the code `STOPPED` if the function of `run` or of a job throws, before the lock is
-   * released. The error is the reason's `cause`. Everything that still uses the signal then fails.
-   * A stream, `readline` interface or child process without an `error` listener ends the process,
-   * and so does a promise that nothing awaits. A `fetch` response becomes unreadable, so read its
-   * body before you throw.
+   * released. The error is the reason's `cause`. Everything that still uses the signal then fails,
+   * so read the body of a `fetch` response before you throw. A stream or a child process needs no
+   * `error` listener for this abort.
    *
    * A normal return or a call of `release` does not abort it, so that a returned response stays
    * readable. Only the signal of an election's term aborts whenever the term ends, with the code

@@ -71,12 +71,7 @@ export function adaptCustom(dialect: ServerDialect, adapter: SqlAdapter<object>)
             const text = inlineParams(dialect, sql, params)
             return lowerCaseColumns(await queryUnlessPostgresJs3(tx, () => adapter.query(tx, text)))
           },
-          async lend(fn) {
-            const result = await fn(gate.wrapUnknown(tx))
-            // postgres.js runs an array of lazy queries that the function returns.
-            if (Array.isArray(result)) await Promise.all(result)
-            return result
-          },
+          lend: async (fn) => fn(gate.wrapUnknown(tx)),
         }),
       ),
   }
