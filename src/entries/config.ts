@@ -166,7 +166,7 @@ export interface ConnectOptions {
 
 /** Overrides the internal timeouts and limits of a client, for tests and simulations. */
 export type InternalLimits = {
-  readonly [K in Exclude<keyof ClientLimits, 'graceMs'>]?: number | undefined
+  readonly [K in Exclude<keyof ClientLimits, 'graceMs'>]?: ClientLimits[K] | undefined
 }
 
 /** Enough for 80,000 commands per second to a server that is 50 ms away. */
@@ -237,6 +237,7 @@ export function createLocks(
     graceMs: parseFiniteDuration(grace, 'grace'),
     slowAcquireAfterMs,
     slowAcquireIntervalMs,
+    isBackendBorrowed: limits.isBackendBorrowed,
   }
   const hooks = { watchSlowAcquire, watchReleaseRequests }
   // An application may create its client during the first request that needs one.

@@ -75,10 +75,11 @@ export function connect(...args: ConnectArguments): Locks {
 }
 
 /**
- * Like `connect`, but overrides the client's internal timeouts. Used by simulations and by tests
- * that run under load.
+ * Like `connect`, but overrides the client's internal timeouts, and closes a given backend with the
+ * client. Used by the CLI, by simulations and by tests that run under load.
  */
-export function connectWithTimeouts(limits: InternalLimits, ...args: ConnectArguments): Locks {
+export function connectWithTimeouts(overrides: InternalLimits, ...args: ConnectArguments): Locks {
+  const limits = { isBackendBorrowed: false, ...overrides }
   return connectWith(ALL_BACKENDS, args, limits)
 }
 

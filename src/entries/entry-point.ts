@@ -94,7 +94,7 @@ export function connectWith(
   const redisOption = (['replicas', 'plainKeys'] as const).find((key) => options[key] !== undefined)
   if (redisOption && (!/^(?:redis|none)$/.test(backend.kind) || backend === target))
     throw new ArgumentTypeError(`the option ${redisOption} is only for redis:`)
-  const locks = createLocks(backend, options, limits)
+  const locks = createLocks(backend, options, { isBackendBorrowed: backend === target, ...limits })
   const source = unwrapTarget(target) as string | object
   if (opensConnections(source, backend)) {
     const log = createLog(options)

@@ -28,7 +28,8 @@ export type { BackendErrorCode } from '../errors.ts'
 /**
  * Creates a lock client for a custom store. Nothing is read or written until the first use.
  *
- * @param target - A store or a backend, which `locks.close()` closes. Tests may pass `'memory:'`.
+ * @param target - A store, which `locks.close()` closes, or a backend, which it leaves open. Tests
+ *   may pass `'memory:'`.
  * @param options - The name prefix, and defaults for all locks.
  * @throws `INVALID_CONFIG` if `target` is a URL. The message names the import that takes it.
  * @throws `TypeError` or `RangeError` if the store or an option is invalid.
@@ -50,6 +51,7 @@ export function connect(...args: [Store | Backend | string, ConnectOptions?]): L
   const [target, options = {}] = args
   checkConnectOptions(options)
   rejectUnsupportedClient(target)
-  const isStore = typeof target !== 'string' && !isBackend(target)
-  return connectWith([], [isStore ? createStoreBackend(target, options.runtime) : target, options])
+  if (typeof target === 'string' || isBackend(target)) return connectWith([], [target, options])
+  const backend = createStoreBackend(target, options.runtime)
+  return connectWith([], [backend, options], { isBackendBorrowed: false })
 }

@@ -11,8 +11,6 @@ const blocks = readCodeBlocks('docs/common-mistakes.md').filter(({ isMultiHost }
 function createWorld() {
   const time = simulatedTime()
   const backend = memoryBackend({ clocks: time.runtime() })
-  // The second client still needs the backend after the first one has closed.
-  backend.close = async () => {}
   const logger = { warn() {}, debug() {} }
   const createClient = () => connect(backend, { runtime: time.runtime(), logger })
   const [locks, other] = [createClient(), createClient()]

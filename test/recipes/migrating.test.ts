@@ -66,8 +66,6 @@ function createWorld(durationMs = 30_000) {
   const time = simulatedTime()
   const backend = memoryBackend({ clocks: time.runtime() })
   const runtime = time.runtime()
-  // The rival still needs the backend after the holder has closed its client.
-  backend.close = async () => {}
   const locks = connect(backend, { ...PRODUCTION_OPTIONS, runtime })
   const rival = connect(backend, { runtime: time.runtime() })
   const hang = () => new Promise(() => {})

@@ -16,7 +16,7 @@ export type { WriteRequest, ReadResult, Store } from './store.ts'
  * Creates a backend that keeps its locks in a custom compare-and-swap store. The backend provides
  * FIFO queueing, lease expiry, fencing tokens and retries after write conflicts.
  *
- * @param store - The store. It is closed when the backend is closed.
+ * @param store - The store. The backend's `close()` closes it, and that of a client does not.
  * @returns A backend for `conformance()`, or for the `connect()` of any entry point.
  * @throws `TypeError` if `store` lacks `read` or `compareAndSet`.
  * @throws `TypeError` or `RangeError` if one of its durations is not a number from 0 to one day.
@@ -43,6 +43,7 @@ export type { WriteRequest, ReadResult, Store } from './store.ts'
  * const locks = connect(backend)
  * await locks.run('demo', () => {})
  * await locks.close()
+ * await backend.close()
  * ```
  */
 export function createBackend(store: Store): Backend {

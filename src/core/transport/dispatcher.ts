@@ -73,6 +73,8 @@ export interface DispatcherLimits {
   readonly requestTimeoutMs: number
   /** The upper bound of the window. */
   readonly maxInFlight: number
+  /** Whether `close` leaves the backend open, because it belongs to the application. */
+  readonly isBackendBorrowed?: boolean | undefined
 }
 
 /** Facts for the error of a caller that has had no reply. */
@@ -207,6 +209,7 @@ export class Dispatcher {
   /** The calls that have a slot, and are sent at the end of this tick. */
   #batch: PendingCall[] = []
   #outage: { readonly cause: unknown; readonly until: TimeoutInstant } | undefined
+  #closedError: BackendError | undefined
   #isFlushScheduled = false
   #isBackgroundsTurn = false
   #watchdog: TimerHandle | undefined
@@ -402,13 +405,15 @@ export class Dispatcher {
     if (flush) await this.#submitAndWait(flush, { priority: 'urgent', keepsAlive: false })
   }
 
-  /** Fails the queued calls, and closes the backend. Takes a bounded time, and never rejects. */
+  /** Fails queued and later calls, and closes the backend. Takes a bounded time. Never rejects. */
   close(): Promise<void> {
     const error = new BackendError('CLOSED', `${this.#backend.kind}: the client was closed`)
+    this.#closedError = error
     for (const call of this.#backlog) {
       this.#settle(call)
       call.handler.onError(error)
     }
+    if (this.#limits.isBackendBorrowed) return Promise.resolve()
     return this.waitWhileProgressing(runInBackground(() => this.#backend.close()))
   }
 
@@ -602,6 +607,10 @@ export class Dispatcher {
       call.inFlightNode = this.#inFlight.push(call)
       const timeoutAt = addMs(call.record.progressAt, this.#getTimeoutMs(call))
       this.#scheduleWatchdog(earliest(addMs(now, MIN_SILENCE_MS), timeoutAt))
+      if (this.#closedError) {
+        this.#observe(call, Promise.reject(this.#closedError))
+        continue
+      }
       if (typeof call.work === 'function') {
         this.#observe(call, Promise.resolve().then(call.work))
         continue
