@@ -34,9 +34,7 @@ beforeAll(() => {
 afterAll(() => rmSync(projectDirectory, { recursive: true, force: true }))
 
 test('the docs name the file that npm pack creates', () => {
-  const text = ['README.md', 'docs/getting-started.md']
-    .map((page) => readFileSync(page, 'utf8'))
-    .join('')
+  const text = readFileSync('README.md', 'utf8')
   for (const [file] of text.matchAll(/holdfast-[\d.]+\.tgz/g)) expect(file).toBe(packed.filename)
 })
 

@@ -91,7 +91,7 @@ describe.for([
 test.skipIf(!mongodbUrl)(
   'mongodb: locks work on a server that cannot check a deadline',
   async () => {
-    const backend = closeAfterTest(createBackendForUrl(mongodbUrl))
+    const backend = closeAfterTest(createBackendForUrl(mongodbUrl!))
     const admin = closeAfterTest(new MongoClient(mongodbUrl!)).db('admin')
     await warmUp(backend, 'unsupported')
     const BAD_VALUE = 2

@@ -157,7 +157,7 @@ describe('a name whose leases have reached maxHold stays no longer than a releas
     await waitUntilRetained(locks, 1)
     const controller = new AbortController()
     const waiter = locks.acquire('a', { signal: controller.signal }).catch(() => {})
-    await expect.poll(readHoursLeft, { timeout: MINUTE_MS }).toBe(24)
+    await expect.poll(() => readHoursLeft(), { timeout: MINUTE_MS }).toBe(24)
     controller.abort()
     await waiter
     await locks.close()

@@ -41,7 +41,7 @@ for (const [name, start] of Object.entries(SERVERS))
     `on ${name}, an old process gets the lock when overdue work has stopped, and no earlier`,
     async () => {
       const url = await start()
-      const old = await startWorker(url, {}, { cwd: lastRelease })
+      const old = await startWorker(url, {}, { root: lastRelease })
       const locks = closeAfterTest(connect(url, { ttl: '30s', margin: 100, grace: '1h' }))
       const lease = await locks.acquire('a', { maxHold: '1s', wait: '1m' })
       await expect.poll(() => lease.signal.aborted, { timeout: 60_000 }).toBe(true)

@@ -10,11 +10,17 @@ const limit = { maxHold: MAX_HOLD_MS }
 type Work = (context: { readonly signal: AbortSignal }) => Promise<void>
 
 /** Returns a function that ends `stoppingMs` after its signal aborts. */
-function stopAfter({ time }: World, stoppingMs: number, onStopped = (): unknown => {}): Work {
+function stopAfter(
+  { time }: World,
+  stoppingMs: number,
+  onStopped = (): unknown => undefined,
+): Work {
   const runtime = time.runtime()
   return async ({ signal }) => {
     await new Promise((resolve) => signal.addEventListener('abort', resolve))
-    await new Promise<void>((resolve) => stoppingMs < Infinity && runtime.after(stoppingMs, resolve))
+    await new Promise<void>(
+      (resolve) => stoppingMs < Infinity && runtime.after(stoppingMs, resolve),
+    )
     onStopped()
   }
 }
@@ -101,7 +107,10 @@ describe('the next holder', () => {
 describe('during faults', () => {
   test('a lease is renewed before maxHold, so that it covers grace in an outage', async () => {
     let isDown = false
-    const world = createWorld({ ttl: '12s', plan: () => (isDown ? 'drop-request' : undefined) })
+    const world = createWorld({
+      ttl: '12s',
+      plan: () => (isDown ? { lose: 'request' } : undefined),
+    })
     const next = trackOutcome(
       world.locks.acquire('a', limit).then(() => world.peer.locks.acquire('a')),
     )
@@ -115,7 +124,7 @@ describe('during faults', () => {
     let dropCount = 0
     const world = createWorld({
       ttl: '1s',
-      plan: (op) => (op === 'renew' && dropCount-- > 0 ? 'drop-request' : undefined),
+      plan: (op) => (op === 'renew' && dropCount-- > 0 ? { lose: 'request' } : undefined),
     })
     await world.locks.acquire('a', limit)
     world.time.runtime().after(MAX_HOLD_MS + 1000, () => (dropCount = 1))
