@@ -124,8 +124,8 @@ const plainExports = createRewritePlugin('plain-exports', (replacer) => ({
 }))
 
 /**
- * Replaces the members of `Backend` with a brand, so that the contract stays internal. With a
- * `unique symbol` as the brand, two copies of the package would be incompatible.
+ * Replaces the members of `Backend` with a brand and `close`, so that the contract stays internal.
+ * With a `unique symbol` as the brand, two copies of the package would be incompatible.
  */
 const opaqueBackend = createRewritePlugin('opaque-backend', (replacer) => ({
   transform: {
@@ -134,7 +134,12 @@ const opaqueBackend = createRewritePlugin('opaque-backend', (replacer) => ({
     handler: (code) =>
       replacer.replaceAll(code, [
         /^export interface Backend \{[^]*?^\}/gm,
-        "export interface Backend {\n  /** Exists only for the compiler. */\n  readonly '~holdfast': 'Backend'\n}",
+        `export interface Backend {
+  /** Exists only for the compiler. */
+  readonly '~holdfast': 'Backend'
+  /** Closes the backend and its store. Close its clients first. */
+  close(): Promise<void>
+}`,
       ]),
   },
 }))

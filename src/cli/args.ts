@@ -92,7 +92,7 @@ export const DURATION_HELP =
 export const COMMON_OPTIONS = {
   url: {
     value: 'URL',
-    help: 'backend URL, such as redis://host, or file: for this machine only; required unless HOLDFAST_URL is set',
+    help: 'redis://host or another server, or file: for this machine; default: HOLDFAST_URL',
   },
   json: { help: 'print JSON instead of text' },
   help: { short: 'h', help: 'print this help' },

@@ -92,7 +92,7 @@ test('the contract of a backend cannot be imported, called or implemented', () =
   const text = `import { type Backend, memoryBackend } from 'holdfast/testing'
 export type { Command } from 'holdfast/backend'
 memoryBackend().execute([])
-export const custom: Backend = {}\n`
+export const custom: Backend = { close: () => memoryBackend().close() }\n`
   expect(compile({ 'opaque.ts': text })).toMatch(
     /^TS2307: .*holdfast\/backend.*\nTS2339: .*'execute'.*\nTS2741: .*~holdfast/,
   )

@@ -111,7 +111,8 @@ describe.runIf(server)('on PostgreSQL', () => {
       if (id === 4) throw new Error('bad row')
       await tx.query(`INSERT INTO writes VALUES (${id})`)
     }
-    await transaction(holder(1n), (tx) => [insertLater(tx, 1), insertLater(tx, 2)])
+    const passing = transaction(holder(1n), (tx) => [insertLater(tx, 1), insertLater(tx, 2)])
+    expect(await passing).toHaveLength(2)
     const failing = transaction(holder(1n), (tx) => [insertLater(tx, 3), insertLater(tx, 4)])
     await expect(failing).rejects.toThrow('bad row')
     expect(await readWrites()).toEqual([1, 2])
@@ -119,7 +120,7 @@ describe.runIf(server)('on PostgreSQL', () => {
 
   test('a function that returns lazy work is rolled back, and that work never runs', async () => {
     // eslint-disable-next-line unicorn/no-thenable -- stands in for a query builder
-    const builder = { then: vi.fn() }
+    const builder = { then: vi.fn<() => void>() }
     for (const lazy of [[builder], (async function* () {})()]) {
       const failing = postgresGuard(openPool()).transaction(holder(1n), async (tx) => {
         await tx.query(INSERT_SQL)

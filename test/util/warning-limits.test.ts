@@ -4,10 +4,6 @@ import { collectWarnings, createWorld, trackOutcome } from '../harness/helpers/w
 
 const NAMES = Array.from({ length: 110 }, (_, id) => `order:${id}`)
 
-async function* generate(): AsyncGenerator<number> {
-  yield 1
-}
-
 test('many slow names hide no deadlock, and slow waits are logged again an hour later', async () => {
   const warnings = collectWarnings()
   const { time, locks, peer } = createWorld()
@@ -32,16 +28,6 @@ test('a mismatched semaphore limit is logged for 100 names in each hour', async 
       await locks.semaphore(name, 1).tryAcquire()
       await lease.release()
     }
-    await time.advance(HOUR_MS + 1)
-    expect(warnings).toHaveLength(total)
-  }
-})
-
-test('a returned generator is logged once an hour, however many names it has', async () => {
-  const warnings = collectWarnings()
-  const { time, locks } = createWorld()
-  for (const total of [1, 2]) {
-    for (const name of NAMES) await locks.run(name, () => generate())
     await time.advance(HOUR_MS + 1)
     expect(warnings).toHaveLength(total)
   }

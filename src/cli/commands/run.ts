@@ -19,7 +19,7 @@ export const run: CliCommand = defineCommand({
   positional: 'NAME',
   summary: 'hold a lock while a command runs',
   description: [
-    'Hold the lock NAME while the command runs. Name the server in --url or HOLDFAST_URL. With the URL file:, the lock is local to the current user on this machine.',
+    'Hold the lock NAME while the command runs. Set --url or HOLDFAST_URL to your server, or to file: for a lock that covers only you on this machine.',
     "Only one command runs under the lock: your shell runs whatever follows &&, ; or | without it. To lock several steps, write -- sh -c 'a && b'.",
     'If the lease cannot be renewed, holdfast terminates the command and its descendants before another process can acquire the lock. It sends --signal, and then KILL after a quarter of --ttl (7.5 s by default).',
     'With --max-hold, holdfast terminates the command in the same way after that time, releases the lock, and exits with 79.',

@@ -24,9 +24,9 @@ interface GracePeriodOptions {
   /** The lock is safe without a renewal until this time. */
   readonly validUntil: LeaseInstant
   /** Returns for how long a renewal with this TTL makes the lock safe. */
-  getValidityMs(ttlMs: number): number
+  readonly getValidityMs: (ttlMs: number) => number
   /** Returns the time from a renewal with this TTL until the next one. */
-  getIntervalMs(ttlMs: number): number
+  readonly getIntervalMs: (ttlMs: number) => number
   /** Called when the renewals have ended by themselves, or have found the lock missing. */
   onEnd(isHeld: boolean): void
 }

@@ -48,8 +48,8 @@ test.each(pairs)(
   'an old %s without a URL and a new %s exclude each other',
   async (old, current) => {
     for (const [first, second] of [
-      [OLD[old!]!, NEW[current!]!],
-      [NEW[current!]!, OLD[old!]!],
+      [OLD[old]!, NEW[current]!],
+      [NEW[current]!, OLD[old]!],
     ] as const) {
       const host = new Host('one')
       const holder = host.sh(first(host))

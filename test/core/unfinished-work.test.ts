@@ -92,7 +92,7 @@ async function callWith(method: Method, result: unknown) {
 /** A query builder, which runs its query at each `then`. */
 function createBuilder() {
   // eslint-disable-next-line unicorn/no-thenable -- that is what the test is about
-  return { [Symbol.toStringTag]: 'Promise', then: vi.fn() }
+  return { [Symbol.toStringTag]: 'Promise', then: vi.fn<() => void>() }
 }
 
 const refusal = (pattern: RegExp) => ({
