@@ -16,7 +16,7 @@ export function checkNotGenerator(fn: object, argumentName = 'fn'): void {
 }
 
 /**
- * Awaits the promises in an array that a critical section has returned.
+ * Awaits the promises in an array that a critical section has returned, at any depth.
  *
  * @returns `undefined` if there are none. Otherwise, a promise that settles after all of them, and
  *   rejects with the earliest error.
@@ -24,8 +24,10 @@ export function checkNotGenerator(fn: object, argumentName = 'fn'): void {
  */
 export function finishWork(lockName: string, result: unknown): Promise<void> | undefined {
   checkNotLazy(lockName, result)
-  if (!passes(hasThenable, result)) return undefined
-  return awaitThenables(lockName, findThenables(result as unknown[]))
+  if (!passes(Array.isArray, result)) return undefined
+  const seen = new Set<unknown>()
+  const work = findWork(result, seen)
+  return work.length > 0 ? awaitWork(lockName, work, seen) : undefined
 }
 
 /** Throws if a critical section has returned work that starts only when it is consumed. */
@@ -41,24 +43,38 @@ export function checkNotLazy(lockName: string, result: unknown): void {
     )
 }
 
-function hasThenable(result: unknown): boolean {
-  return Array.isArray(result) && findThenables(result).length > 0
-}
-
-function findThenables(array: readonly unknown[]): readonly unknown[] {
-  // Unlike a loop over the indices, this is fast for a sparse array too.
-  return Object.values(array).filter((each) => passes(isThenable, each))
+/** Returns the thenables and the lazy work in an array, and in the arrays that it contains. */
+function findWork(result: unknown, seen: Set<unknown>): readonly unknown[] {
+  const work: unknown[] = []
+  const visit = (array: unknown): boolean => {
+    if (!Array.isArray(array) || seen.has(array)) return false
+    seen.add(array)
+    // Unlike a loop over the indices, this is fast for a sparse array too.
+    for (const each of Object.values(array))
+      if (passes(isWork, each)) work.push(each)
+      else passes(visit, each)
+    return true
+  }
+  passes(visit, result)
+  return work
 }
 
 /** Awaits only native promises, because a query builder runs its query again at each `then`. */
-async function awaitThenables(lockName: string, thenables: readonly unknown[]): Promise<void> {
-  const promises = thenables.filter(types.isPromise).map(async (promise) => promise)
+async function awaitWork(
+  name: string,
+  work: readonly unknown[],
+  seen: Set<unknown>,
+): Promise<void> {
+  const promises = work
+    .filter(types.isPromise)
+    .map(async (promise) => awaitWork(name, findWork(await promise, seen), seen))
   const all = Promise.all(promises)
   await Promise.allSettled([all, ...promises])
   await all
-  if (promises.length < thenables.length)
+  for (const each of work) checkNotLazy(name, each)
+  if (promises.length < work.length)
     throw createError(
-      lockName,
+      name,
       'an array of queries or other thenables, which may not have run',
       'Return Promise.all() of them. If the function has awaited them, return their results.',
     )
@@ -79,13 +95,16 @@ function passes<T>(test: (value: T) => boolean, value: T): boolean {
   }
 }
 
-function isThenable(value: unknown): boolean {
-  return typeof (value as Partial<PromiseLike<unknown>> | undefined)?.then === 'function'
+function isWork(value: unknown): boolean {
+  if (Object(value) !== value) return false
+  const object = value as Partial<PromiseLike<unknown>>
+  return typeof object.then === 'function' || isGenerator(object) || isObservable(object)
 }
 
 function isGenerator(value: object): boolean {
   const tag = getTag(value)
-  return tag === 'AsyncGenerator' || tag === 'Generator'
+  // The `map` of an iterator returns a helper, which is as lazy as a generator.
+  return tag === 'AsyncGenerator' || tag === 'Generator' || tag === 'Iterator Helper'
 }
 
 function isObservable(value: object): boolean {

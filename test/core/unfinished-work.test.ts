@@ -55,6 +55,9 @@ const throwForAnyKey = (_: object, key: PropertyKey): undefined => {
 const revoked = Proxy.revocable({}, {})
 revoked.revoke()
 
+const cycle: unknown[] = []
+cycle.push(cycle, Promise.resolve(cycle))
+
 /** Results of correct programs, some of which look like unfinished work. */
 const FINISHED_RESULTS = [
   [],
@@ -72,6 +75,7 @@ const FINISHED_RESULTS = [
   new Proxy({}, { get: throwForAnyKey }),
   [new Proxy({}, { get: () => assert.fail('no such column') })],
   [revoked.proxy],
+  cycle,
   Object.assign([], { 4_000_000_000: 'a sparse row' }),
   null,
 ]
@@ -113,7 +117,7 @@ describe.each(Object.entries(METHODS))('%s', (methodName, method) => {
   })
 
   test('refuses a generator', async () => {
-    for (const generator of [generateAsync(), generate()]) {
+    for (const generator of [generateAsync(), generate(), [1].values().map(String)]) {
       const { outcome } = await callWith(method, generator)
       expect(unwrap(outcome.error)).toBeInstanceOf(TypeError)
       expect(unwrap(outcome.error)).toMatchObject(REFUSAL)
@@ -131,6 +135,24 @@ describe.each(Object.entries(METHODS))('%s', (methodName, method) => {
   })
 
   describe.skipIf(methodName === 'onStartedLeading')('with an array', () => {
+    test('holds the lock for the promises of each batch', async () => {
+      for (const toBatch of [Array.of, async (save: unknown) => [save]]) {
+        const save = Promise.withResolvers<void>()
+        const { outcome, isHeld, time } = await callWith(method, [toBatch(save.promise)])
+        expect(await isHeld()).toBe(true)
+        save.reject(new Error('bad row'))
+        await time.advance(100)
+        expect(unwrap(outcome.error)).toMatchObject({ message: 'bad row' })
+      }
+    })
+
+    test('refuses one of generators or Observables', async () => {
+      for (const lazy of [generateAsync(), { subscribe() {}, '@@observable'() {} }]) {
+        const { outcome } = await callWith(method, [lazy])
+        expect(unwrap(outcome.error)).toMatchObject(refusal(/a generator|an Observable/))
+      }
+    })
+
     test('holds the lock until each promise has resolved, from any realm', async () => {
       const first = Promise.withResolvers<void>()
       const second = runInNewContext('Promise.withResolvers()') as typeof first
