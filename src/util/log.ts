@@ -50,12 +50,12 @@ import { WarningLimiter } from './warning-limiter.ts'
  *   occurrences. Check whether it hangs, and set `maxHold`.
  * - `HOLDFAST_JOB_CLOCK_SKEW`: on etcd, another replica's clock is over 5 s ahead, so the job runs
  *   early. Synchronize the clocks.
- * - `HOLDFAST_CAMPAIGN_FAILED`: `onStoppedLeading` threw or the server reported a permanent error,
- *   so this process has left the election. Handle the rejection of `candidate.done`.
+ * - `HOLDFAST_CAMPAIGN_FAILED`: `onStoppedLeading` threw, or the server refused the campaign at its
+ *   start, so this process has left the election. Handle the rejection of `candidate.done`.
  * - `HOLDFAST_CAMPAIGN_RETRYING`: an error that does not end the campaign. If `onStartedLeading`
  *   threw, the leader resigns and campaigns again, so check how far its work got. An error of
- *   `onNewLeader` or `onError` is only reported. An unrecognized error of the server is retried
- *   without end: if this process does not rejoin the election, check the server's log.
+ *   `onNewLeader` or `onError` is only reported. An error of the server is retried without end,
+ *   and reported once an hour for each code.
  * - `HOLDFAST_TASK_REPLACED`: a client has started a job or a campaign of the same name again, which
  *   stops the earlier one. Give each its own name. To replace one on purpose, call `stop()` first.
  *

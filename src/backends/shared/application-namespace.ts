@@ -32,7 +32,7 @@ export function checkApplicationNamespace(
   throw new BackendError(
     'INVALID_CONFIG',
     `${kind}: ${namespace.description} does not apply to locks and jobs, so environments on this server would share them; pass the option prefix to connect. ` +
-      "In production, write { prefix: '' }, which keeps existing locks and jobs where they are. " +
+      "If production already uses holdfast, write { prefix: '' } there, which keeps its locks and jobs where they are. " +
       "Give each other environment its own, such as { prefix: 'staging:' }, and stop its old processes first, because clients with different prefixes do not exclude each other" +
       (namespace.caution ? `. ${namespace.caution}` : ''),
   )

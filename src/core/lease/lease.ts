@@ -71,7 +71,8 @@ export interface BaseLease extends AsyncDisposable {
    * Aborts with the code `STOPPED` if the function of `run` or of a job throws, before the lock is
    * released. The error is the reason's `cause`. Everything that still uses the signal then fails,
    * so read the body of a `fetch` response before you throw. A stream or a child process needs no
-   * `error` listener for this abort.
+   * `error` listener for this abort, except the response of `http.get`, which reports it as
+   * `ECONNRESET`.
    *
    * A normal return or a call of `release` does not abort it, so that a returned response stays
    * readable. Only the signal of an election's term aborts whenever the term ends, with the code

@@ -26,9 +26,8 @@ export interface OwnerInfo {
    */
   readonly detached?: true
   /**
-   * The `maxHold` option, in milliseconds. The holder stops renewing once its lease covers this
-   * maximum hold time. It is `null` if the hold is meant to be unlimited, as with `Infinity`, and
-   * missing if the option was not set.
+   * The `maxHold` option, in milliseconds. It is `null` if the hold is meant to be unlimited, as
+   * with `Infinity`, and missing if the option was not set.
    */
   readonly maxHoldMs?: number | null
   /** The `wait` option of the call, in milliseconds. It is missing if that is 0 or unlimited. */
