@@ -47,6 +47,7 @@ interface ValueTypeByPlaceholder {
   readonly SIG: NodeJS.Signals
   readonly 'K/N': Permits
   readonly KIND: QueueKind
+  readonly TIME: Date
 }
 
 /** Parsed options by name. An omitted flag is `false`, and an omitted value is `undefined`. */
@@ -153,6 +154,9 @@ function invalidValueError(flag: string, value: string, expected: string): Error
 
 /** A number without a unit means seconds, as in flock(1), timeout(1) and sleep(1). */
 const SECONDS_PATTERN = /^\d*\.?\d+$/
+/** ISO 8601, or what `date --rfc-3339` and SQL print. The zone is required, because hosts differ. */
+const TIME_PATTERN =
+  /^(\d{4}-\d\d-\d\d)[T ](\d\d:\d\d(?::\d\d(?:\.\d+)?)?) ?(Z|UTC|[+-]\d\d(?::?\d\d)?)$/i
 
 const PARSERS: {
   readonly [K in keyof ValueTypeByPlaceholder]: (
@@ -197,5 +201,17 @@ const PARSERS: {
     const kind = QUEUE_KINDS.find((each) => each === value)
     if (!kind) throw invalidValueError(flag, value, `one of ${QUEUE_KINDS.join(', ')}`)
     return kind
+  },
+  TIME(value, flag) {
+    const [, day = '', clock, zone] = TIME_PATTERN.exec(value.trim()) ?? []
+    const time = new Date(`${day} ${clock} ${zone}`)
+    // `Date` takes 30 February for a day in March.
+    if (Number.isNaN(time.getTime()) || !new Date(day).toJSON()?.startsWith(day))
+      throw invalidValueError(
+        flag,
+        value,
+        'a time with its zone, such as 2027-01-05T02:00Z or 2027-01-05T02:00+01:00',
+      )
+    return time
   },
 }

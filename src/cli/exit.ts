@@ -5,6 +5,7 @@ import { getErrorCode } from '../util/error-info.ts'
 
 /** The CLI's exit codes. 64 to 78 follow sysexits(3), and 126 and 127 follow the shell. */
 export const EXIT_CODE = {
+  jobFailed: 1,
   usage: 64,
   unavailable: 69,
   internalError: 70,
@@ -25,6 +26,7 @@ export const EXIT_CODE_TABLE: readonly ExitCodeRow[] = [
     '0',
     'success; run propagates the exit code or signal of the command, as does lead after TERM or INT',
   ],
+  [EXIT_CODE.jobFailed, 'job trigger: the attempt has failed'],
   [EXIT_CODE.usage, 'invalid arguments, or an unknown job', 'INVALID_ARGUMENT JOB_NOT_FOUND'],
   [
     EXIT_CODE.unavailable,
@@ -38,7 +40,7 @@ export const EXIT_CODE_TABLE: readonly ExitCodeRow[] = [
   ],
   [
     EXIT_CODE.lockHeld,
-    'the lock is held by another process, or a run of the job is overdue; -E changes this code for run and acquire',
+    'the lock is held by another process, a run of the job is overdue, or job trigger --follow has timed out; -E changes this code for run and acquire',
     'LOCK_BUSY FORCE_RELEASED',
   ],
   [EXIT_CODE.permissionDenied, 'authentication or authorization failed', 'PERMISSION_DENIED'],

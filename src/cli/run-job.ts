@@ -1,6 +1,6 @@
 /** `holdfast run --cron`: maps the decisions of `JobCoordinator` to messages and exit codes. */
 import { getDependencies } from '../locks.ts'
-import type { JobWarner } from '../jobs/coordinator.ts'
+import type { JobWarner } from '../jobs/reporter.ts'
 import { JobCoordinator } from '../jobs/coordinator.ts'
 import type { JobSkip } from '../jobs/types.ts'
 import type { ScheduleOptions } from '../jobs/cron.ts'

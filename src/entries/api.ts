@@ -47,6 +47,7 @@ export type {
   JobRunOptions,
   JobStartOptions,
   JobStatus,
+  JobTriggerOptions,
 } from '../jobs/types.ts'
 export type { FailedTerm } from '../primitives/failed-terms.ts'
 export type { Leader } from '../primitives/leader.ts'

@@ -10,6 +10,7 @@ import {
   checkOptionalString,
   isObject,
   parseFiniteDuration,
+  parseLimit,
 } from '../util/validate.ts'
 import { overrideDefaults } from '../core/request/options.ts'
 import { resolvePolicy } from '../core/request/policy.ts'
@@ -89,6 +90,14 @@ export interface ConnectOptions {
    */
   readonly grace?: Duration | undefined
   /**
+   * How many jobs this client runs at once. A job that waits for its turn holds no lease, uses up no
+   * attempt, and is free for another replica. {@link Job.run} waits for its turn too, unless a job's
+   * function calls it.
+   *
+   * @defaultValue `Infinity`
+   */
+  readonly jobConcurrency?: number | undefined
+  /**
    * Closes the client on SIGINT, SIGTERM and SIGUSR2 (nodemon), and then lets the signal end the
    * process. A second signal ends it at once. If the application has its own listener for a
    * signal, holdfast ignores that signal.
@@ -166,7 +175,9 @@ export interface ConnectOptions {
 
 /** Overrides the internal timeouts and limits of a client, for tests and simulations. */
 export type InternalLimits = {
-  readonly [K in Exclude<keyof ClientLimits, 'graceMs'>]?: ClientLimits[K] | undefined
+  readonly [K in Exclude<keyof ClientLimits, 'graceMs' | 'jobConcurrency'>]?:
+    | ClientLimits[K]
+    | undefined
 }
 
 /** Enough for 80,000 commands per second to a server that is 50 ms away. */
@@ -188,6 +199,7 @@ const CONNECT_OPTION_NAMES: ReadonlySet<string> = new Set([
   'maxHold',
   'label',
   'grace',
+  'jobConcurrency',
   'handleSignals',
   'logger',
   'runtime',
@@ -210,7 +222,7 @@ export function createLocks(
     slowAcquireAfterMs = SLOW_ACQUIRE_AFTER_MS,
     slowAcquireIntervalMs = SLOW_ACQUIRE_INTERVAL_MS,
   } = limits
-  const { grace = '5s', handleSignals = false, maxWaiters } = options
+  const { grace = '5s', handleSignals = false, maxWaiters, jobConcurrency = Infinity } = options
   const policy = resolvePolicy(backend.policy)
   const {
     waiterTtlMs = policy.waiterTtlMs,
@@ -235,6 +247,7 @@ export function createLocks(
     waiterTtlMs,
     claimTimeoutMs,
     graceMs: parseFiniteDuration(grace, 'grace'),
+    jobConcurrency: parseLimit(jobConcurrency, 'jobConcurrency'),
     slowAcquireAfterMs,
     slowAcquireIntervalMs,
     isBackendBorrowed: limits.isBackendBorrowed,

@@ -8,6 +8,7 @@ import { getBackoffMs, isPermanentError, isServerError, withJitter } from '../ut
 import { getErrorMessage } from '../util/error-info.ts'
 import type { JobLog, NewRecord } from './log.ts'
 import type { Attempt, StoredRecord } from './records.ts'
+import { getOriginalAt } from './records.ts'
 
 interface Outcome {
   readonly record: NewRecord
@@ -45,6 +46,8 @@ export class JobClaim {
   readonly attempt: number
   /** Whether an operator has asked for this attempt. */
   readonly isTriggered: boolean
+  /** The current occurrence in this job's zone, or `undefined` for a rerun of an earlier one. */
+  readonly currentAt: number | undefined
   readonly #scheduledAt: number
   readonly #client: Client
   readonly #log: JobLog
@@ -67,7 +70,8 @@ export class JobClaim {
     this.lease = lease
     this.attempt = attempt.attempt
     this.isTriggered = attempt.triggerIds !== undefined
-    this.#scheduledAt = attempt.scheduledAt
+    this.currentAt = attempt.isRerun ? undefined : attempt.scheduledAt
+    this.#scheduledAt = getOriginalAt(attempt)
     this.#hooks = hooks
   }
 

@@ -11,8 +11,6 @@
  *
  * The time comes from the server. By their own clocks, the fastest replica would always win.
  */
-import type { JobEvent } from '../core/lease/events.ts'
-import { channels } from '../core/lease/events.ts'
 import type { Client } from '../core/client.ts'
 import type { LeaseHandle } from '../core/lease/lease.ts'
 import type { ResolvedOptions } from '../core/request/options.ts'
@@ -28,36 +26,22 @@ import { addMs, DISTANT_PAST, msBetween } from '../runtime/instant.ts'
 import { onAbort } from '../util/abort.ts'
 import { isTimeout } from '../util/backoff.ts'
 import { getErrorCode, getErrorMessage, isLockBusyError } from '../util/error-info.ts'
-import { formatElapsed } from '../util/format.ts'
 import { checkOptionalBoolean } from '../util/validate.ts'
 import { acquireWithEnclosingLocks } from '../primitives/acquire-in-context.ts'
 import type { LockClientDependencies } from '../primitives/lockable.ts'
 import { JobClaim } from './claim.ts'
 import type { NewRecord } from './log.ts'
 import { JobLog } from './log.ts'
-import type {
-  Attempt,
-  AttemptRecord,
-  Entry,
-  History,
-  LogSnapshot,
-  RetryLimits,
-  StoredRecord,
-} from './records.ts'
-import {
-  findLatest,
-  getRecordTtlMs,
-  hasSchedule,
-  MAX_CLOCK_SKEW_MS,
-  selectObsolete,
-  summarize,
-  toJobAttempt,
-  toJobOperation,
-} from './records.ts'
+import type { JobState } from './history.ts'
+import { MAX_CLOCK_SKEW_MS, moveDueAt, selectObsolete, summarize } from './history.ts'
+import type { Attempt, AttemptRecord, Entry, LogSnapshot } from './records.ts'
+import type { RetryLimits, StoredRecord } from './records.ts'
+import { findLatest, getRecordTtlMs, hasSchedule, toJobAttempt, toJobOperation } from './records.ts'
+import type { Expectations, JobWarner } from './reporter.ts'
+import { JobReporter } from './reporter.ts'
 import type { JobLockMetadata } from './status.ts'
-import { OVERDUE_SHARE, readHolder, toJobRun } from './status.ts'
+import { readHolder, toJobRun } from './status.ts'
 import type { JobOptions, JobSkip } from './types.ts'
-import { WarningLimiter } from '../util/warning-limiter.ts'
 import type { Calendar, Period, Schedule } from './cron.ts'
 import { createCachedCalendar, resolveSchedule } from './cron.ts'
 
@@ -77,32 +61,16 @@ const OPTION_NAMES: ReadonlySet<string> = new Set([
   'label',
 ])
 
-const jobChannel = channels['holdfast:job']
-
-/** What one read of the log says about the current occurrence, which is `period.start`. */
-export interface JobState extends LogSnapshot, History {
-  readonly period: Period
-  /** The success of this occurrence. In a rolling deploy, it may be that of a later one. */
-  readonly success: AttemptRecord | undefined
-  /** The last attempt at this occurrence. */
-  readonly lastAttempt: AttemptRecord | undefined
-}
-
-type JobTimes = { readonly [K in 'lastSuccessAt' | 'dueAt' | 'pausedAt']?: number | undefined }
-
-/** What a started job requires of an attempt. */
-export interface AttemptRules {
-  readonly isDue: (state: JobState) => boolean
-  readonly retryLimits?: RetryLimits
-  /** An occurrence that this process has waited for, even if the log does not know that. */
-  readonly expectedAt?: number | undefined
-  /** An occurrence that needs no further attempt, even if the log has lost its records. */
-  readonly settledAt?: number | undefined
+/** What a caller requires of an attempt. */
+export interface AttemptRules extends Expectations {
+  /** Returns the occurrence for which an attempt is due. The current one goes before a rerun. */
+  readonly selectDue: (state: JobState) => number | undefined
 }
 
 /** `run` starts an attempt if an operator wants one, or if the job is neither done nor paused. */
 const RUN_RULES: AttemptRules = {
-  isDue: ({ triggers, success, pause }) => triggers.length > 0 || !(success ?? pause),
+  selectDue: ({ isTriggered, success, pause, period, rerunAt }) =>
+    isTriggered || !(success ?? pause) ? period.start : rerunAt,
 }
 
 /** When a call stops waiting for the lock or the server. */
@@ -115,41 +83,19 @@ interface WaitLimit {
 /** For the scheduler, which has a loop of its own. */
 const NO_WAIT: WaitLimit = { deadline: DISTANT_PAST, signal: undefined, retry: FAIL_FAST }
 
-interface OverdueRun {
-  readonly fencingToken: bigint
-  readonly owner: string
-  readonly runningMs: number
-  /** The limit of the process that runs it. In a rolling deploy, this one's may differ. */
-  readonly maxHoldMs: number | null | undefined
-}
-
-/** Receives a message for the operator. The library and the CLI show them differently. */
-export type JobWarner = (
-  code: 'JOB_OVERDUE' | 'JOB_FAILED' | 'JOB_MISSED' | 'JOB_CLOCK_SKEW',
-  message: string,
-) => void
-
 /** The library and the CLI share this class. */
 export class JobCoordinator {
   readonly name: string
   readonly calendar: Calendar
+  readonly reporter: JobReporter
   readonly #scope: LockClientDependencies
   readonly #client: Client
   readonly #request: ResolvedOptions
   readonly #schedule: Schedule
   readonly #storesErrorMessage: boolean
   readonly #log: JobLog
-  readonly #warn: JobWarner
   /** The server's time minus the monotonic clock, as of the last read. */
   #serverOffsetMs: number | undefined
-  /** What the next event reports. */
-  #times: JobTimes = {}
-  #emittedTimes: JobTimes = {}
-  /** The run and the occurrence of the last report of an overdue run. */
-  #lastOverdueReport = ''
-  /** The last occurrence that was reported as missed. */
-  #missedAt: number | undefined
-  readonly #clockSkewLimiter: WarningLimiter
   #stopping = new AbortController()
 
   /** @throws `TypeError` or `RangeError` if an argument is invalid. */
@@ -165,8 +111,7 @@ export class JobCoordinator {
     this.#client = scope.client
     this.#storesErrorMessage = storeErrorMessage
     this.#log = new JobLog(scope, name)
-    this.#warn = warn
-    this.#clockSkewLimiter = new WarningLimiter(scope.client.timing.runtime)
+    this.reporter = new JobReporter(scope.client, this, warn)
   }
 
   get logQueueName(): string {
@@ -190,7 +135,7 @@ export class JobCoordinator {
       const retry = { until, signal: signal ?? this.#stopping.signal }
       return (outcome = await this.#claimOrSkip({ deadline, signal, retry }))
     } finally {
-      if (outcome?.status !== 'claimed') this.emit('skipped')
+      if (outcome?.status !== 'claimed') this.reporter.emit('skipped')
     }
   }
 
@@ -202,7 +147,7 @@ export class JobCoordinator {
 
   async #claimOrSkip(limit: WaitLimit): Promise<JobClaim | JobSkip> {
     let state = await this.#readAfterImminentOccurrence(limit)
-    while (RUN_RULES.isDue(state)) {
+    while (RUN_RULES.selectDue(state) !== undefined) {
       const lease = await this.#acquireWithin(state, limit)
       if (lease) {
         const outcome = await this.#beginIfDue(lease, limit, RUN_RULES)
@@ -213,7 +158,7 @@ export class JobCoordinator {
       // Read the holder first. If its run ends in between, the second read finds the record.
       const holder = await this.readHolder(state, limit)
       state = await this.read(limit)
-      if (holder && RUN_RULES.isDue(state)) return this.#skipBehind(holder, state)
+      if (holder && RUN_RULES.selectDue(state) !== undefined) return this.#skipBehind(holder, state)
     }
     const { pause, success, period } = state
     return pause
@@ -281,7 +226,7 @@ export class JobCoordinator {
   ): Promise<Participant | undefined> {
     const holder = await this.#send((retry) => readHolder(this.#scope, this.name, retry), limit)
     if (holder && toJobRun(holder, now, period.end - period.start).isOverdue)
-      this.#reportOverdue({
+      this.reporter.reportOverdue({
         fencingToken: holder.fencingToken,
         owner: String(holder.owner),
         runningMs: holder.heldMs ?? 0,
@@ -348,8 +293,12 @@ export class JobCoordinator {
         state = await this.read(limit)
       }
       // The record of an attempt hides the gap before it, so this is the last chance to report one.
-      this.reportIfMissed(state, rules)
-      if (rules.isDue(state)) return await this.#begin(lease, state, limit, rules.retryLimits)
+      this.reporter.reportIfMissed(state, rules)
+      const scheduledAt = rules.selectDue(state)
+      if (scheduledAt !== undefined) {
+        const attempt = planAttempt(lease, state, scheduledAt, rules.retryLimits)
+        return await this.#begin(lease, state, limit, attempt)
+      }
     } catch (error) {
       void lease.release()
       throw error
@@ -362,20 +311,10 @@ export class JobCoordinator {
     lease: LeaseHandle,
     state: JobState,
     limit: WaitLimit,
-    retryLimits: RetryLimits | undefined,
+    attempt: Attempt,
   ): Promise<JobClaim> {
-    const { period, now, lastAttempt, success, triggers } = state
-    const triggerIds = triggers.slice(0, MAX_SERVED_TRIGGERS).map(({ id }) => id)
-    const attempt: Attempt = {
-      runId: String(lease.fencingToken),
-      scheduledAt: period.start,
-      attempt: (lastAttempt?.attempt ?? 0) + 1,
-      startedAt: now,
-      dueAt: success ? state.dueAt : Math.min(state.dueAt, period.start),
-      triggerIds: triggerIds.length > 0 ? triggerIds : undefined,
-      // A started replica also retries an attempt of `run`.
-      retryLimits: retryLimits ?? lastAttempt?.retryLimits,
-    }
+    const { reporter } = this
+    const { period } = state
     const start = this.#createRecord({ type: 'started', ...attempt })
     throwIfLost(lease)
     try {
@@ -386,9 +325,9 @@ export class JobCoordinator {
       this.#log.retract(start.stored)
       throw error
     }
-    this.#times = { ...this.#times, dueAt: attempt.dueAt }
-    this.#watchForOverdue(lease, period)
-    this.emit('started')
+    reporter.update({ dueAt: attempt.dueAt })
+    reporter.watchForOverdue(lease, period, this.#request.maxHoldMs)
+    reporter.emit('started')
     const finish = (outcome: Entry & Attempt) => ({
       record: this.#createRecord(outcome),
       discardObsolete: () => this.#log.discard([...selectObsolete(state, outcome), start.stored]),
@@ -400,29 +339,23 @@ export class JobCoordinator {
         return finish({ type: 'failed', ...attempt, error: { ...error, ...interruption } })
       },
       onSucceeded: ({ at }: StoredRecord) => {
-        this.#times = { ...this.#times, lastSuccessAt: at, dueAt: period.end }
-        this.emit('succeeded')
+        if (!attempt.isRerun) reporter.update({ lastSuccessAt: at, dueAt: period.end })
+        reporter.emit('succeeded')
       },
-      onFailed: () => this.emit('failed'),
+      onFailed: () => reporter.emit('failed'),
     })
   }
 
   async #recordCrash(crashed: AttemptRecord, state: JobState, limit: WaitLimit): Promise<void> {
-    const { runId, scheduledAt, attempt, startedAt, owner, triggerIds, retryLimits } = crashed
     // The record gets this schedule, for which nothing is due because of another one's crash.
     const isSameSchedule = hasSchedule(crashed, this.#schedule)
     const dueAt = Math.min(state.dueAt, isSameSchedule ? crashed.dueAt : Infinity)
-    // Without the IDs, the triggers of the crashed attempt would be pending again.
-    const copy = { runId, scheduledAt, attempt, startedAt, triggerIds, retryLimits }
-    const failure = { type: 'failed', ...copy, dueAt } as const
+    const { owner, writtenAt: _, elapsedTtlMs: __, ...attempt } = crashed
+    const failure = { ...attempt, type: 'failed', dueAt } as const
     const record = { ...this.#createRecord(failure), owner: { label: undefined, ...owner } }
     await this.#send((retry) => this.#log.append(record, retry), limit)
     this.#log.discard(selectObsolete(state, failure))
-    this.emit('failed')
-    this.#warn(
-      'JOB_FAILED',
-      `"${this.name}" failed in attempt ${attempt} for ${new Date(scheduledAt).toISOString()}: ${String(owner)} has crashed, stalled or lost the server.`,
-    )
+    this.reporter.reportCrash(crashed)
   }
 
   // The log
@@ -431,31 +364,26 @@ export class JobCoordinator {
   async read(limit: WaitLimit = NO_WAIT): Promise<JobState> {
     const readLog = (retry: RetryLimit): Promise<LogSnapshot> => this.#log.readConsistently(retry)
     let snapshot = await this.#send(readLog, limit)
-    if (!hasSchedule(findLatest(snapshot.records), this.#schedule)) {
-      const definition = this.#createRecord({ type: 'defined' })
+    const latest = findLatest(snapshot.records)
+    if (!hasSchedule(latest, this.#schedule)) {
+      const dueAt = latest && moveDueAt(latest, this.#schedule, snapshot.now)
+      const definition = this.#createRecord({ type: 'defined', dueAt })
       await this.#send((retry) => this.#log.append(definition, retry), limit)
       this.#log.discard(snapshot.records.filter(({ type }) => type === 'defined'))
       // An empty queue has no snapshot, so only this read may tell the server's time.
       snapshot = await this.#send(readLog, limit)
     }
     const { records, now, isServerTime } = snapshot
-    // The log was lost or removed in between, and this machine's clock must not stand in.
+    // The log was lost in between, and this machine's clock must not stand in.
     if (records.length === 0)
       throw new UnavailableError(this.name, `"${this.name}": its log was removed`)
     const { runtime } = this.#client.timing
     this.#serverOffsetMs = isServerTime ? now - runtime.monotonicMs() : undefined
-    if (!isServerTime) this.#warnOfClockSkew(snapshot)
+    if (!isServerTime) this.reporter.warnOfClockSkew(snapshot)
     const history = summarize(snapshot, this.#schedule, this.calendar)
-    const { attempts, lastSuccess, dueAt, pause } = history
-    const period = this.calendar(now)
-    this.#times = { lastSuccessAt: lastSuccess?.at, dueAt, pausedAt: pause?.at }
-    return {
-      ...snapshot,
-      ...history,
-      period,
-      success: lastSuccess && lastSuccess.scheduledAt >= period.start ? lastSuccess : undefined,
-      lastAttempt: attempts.findLast(({ scheduledAt }) => scheduledAt === period.start),
-    }
+    const { lastSuccess, dueAt, pause } = history
+    this.reporter.update({ lastSuccessAt: lastSuccess?.at, dueAt, pausedAt: pause?.at })
+    return { ...snapshot, ...history }
   }
 
   /** Records the schedule for a call of `Admin`, which outlasts a short outage. */
@@ -464,7 +392,7 @@ export class JobCoordinator {
   }
 
   #createRecord(entry: Entry): NewRecord {
-    const at = this.#now
+    const at = this.now
     return {
       stored: { ...entry, ...this.#schedule, id: this.#client.timing.runtime.token(), at },
       ttlMs: getRecordTtlMs(this.calendar, at),
@@ -488,117 +416,44 @@ export class JobCoordinator {
     }
   }
 
-  // Reports
-
-  emit(type: JobEvent['type']): void {
-    const { lastSuccessAt, dueAt, pausedAt } = this.#times
-    this.#emittedTimes = this.#times
-    const toDate = (at: number | undefined) => (at === undefined ? undefined : new Date(at))
-    const event: JobEvent = {
-      lockName: this.name,
-      type,
-      lastSuccessAt: toDate(lastSuccessAt),
-      dueAt: toDate(dueAt),
-      pausedAt: toDate(pausedAt),
-    }
-    jobChannel.publish(event)
-  }
-
-  /** Keeps the metrics of a replica current while others run the job. */
-  emitIfChanged(): void {
-    const { dueAt, pausedAt } = this.#emittedTimes
-    if (this.#times.dueAt !== dueAt || this.#times.pausedAt !== pausedAt) this.emit('skipped')
-  }
-
-  /** Reports the latest occurrence that had no attempt, and can no longer get one. */
-  reportIfMissed(state: JobState, rules: AttemptRules): void {
-    const { now, period, attempts, triggers } = state
-    const { retryLimits, expectedAt = Infinity, settledAt } = rules
-    const startWithinMs = retryLimits?.startWithinMs ?? Infinity
-    const isTooLate = now > period.start + startWithinMs && triggers.length === 0
-    const openAt = isTooLate ? period.end : period.start
-    if (Math.min(state.dueAt, expectedAt) >= openAt) return
-    const missedAt = this.calendar(openAt - 1).start
-    const previous = attempts.at(-1)
-    const isAttempted = (previous?.scheduledAt ?? 0) >= missedAt
-    if (isAttempted || missedAt < state.skipsUntil) return
-    // A long run and a crash look alike until the outcome is recorded, before the next attempt.
-    if (previous?.type === 'started') return
-    if (missedAt === this.#missedAt || missedAt === settledAt) return
-    this.#missedAt = missedAt
-    this.emit('missed')
-    // Preventing that overlap is what the lock is for, and a run that hangs is reported as overdue.
-    if (previous && hasRunPast(previous, missedAt)) return
-    const limit = isTooLate ? `within ${formatElapsed(startWithinMs)}` : 'before the next one'
-    this.#warn(
-      'JOB_MISSED',
-      `"${this.name}" has missed its occurrence of ${new Date(missedAt).toISOString()}: no attempt could start ${limit}. Check for downtime or an outage. To skip occurrences on purpose, pause the job.`,
-    )
-  }
-
-  /** Reports this process's own run, because no other call may come while it lasts. */
-  #watchForOverdue(lease: LeaseHandle, { start, end }: Period): void {
-    const overdueMs = OVERDUE_SHARE * (end - start)
-    const run: OverdueRun = {
-      fencingToken: lease.fencingToken,
-      owner: 'this process',
-      runningMs: overdueMs,
-      maxHoldMs: this.#request.maxHoldMs,
-    }
-    const timer = this.#client.timing.timeouts.scheduleAfter(overdueMs, () =>
-      lease.runInContext(() => this.#reportOverdue(run)),
-    )
-    lease.addInternalListener('released', () => timer.cancel())
-    lease.addInternalListener('lost', () => timer.cancel())
-  }
-
-  #reportOverdue({ fencingToken, owner, runningMs, maxHoldMs }: OverdueRun): void {
-    const report = `${fencingToken} ${this.calendar(this.#now).start}`
-    if (report === this.#lastOverdueReport) return
-    this.#lastOverdueReport = report
-    this.emit('overdue')
-    // A run that hangs then ends at `maxHold`, which is reported as a failure.
-    if (Number.isFinite(maxHoldMs)) return
-    this.#warn(
-      'JOB_OVERDUE',
-      `"${this.name}" is overdue: ${owner} has been running it for ${formatElapsed(runningMs)}, and no other run can start until it ends.`,
-    )
-  }
-
-  /**
-   * etcd has no clock, but it counts down the TTL of a record. If a record is older by that than by
-   * its timestamp, its writer's clock is ahead. The opposite proves nothing, because a new leader
-   * restarts all TTLs.
-   */
-  #warnOfClockSkew({ records, now }: LogSnapshot): void {
-    // Only the latest record, because the clock behind an older one may have been corrected.
-    // An operator's clock does not decide when the job runs.
-    const latest = findLatest(records.filter(({ type }) => type !== 'paused' && type !== 'resumed'))
-    const leadMs = latest ? latest.at + latest.elapsedTtlMs - now : 0
-    if (!latest || leadMs <= MAX_EARLY_MS || !this.#clockSkewLimiter.claim(this.name)) return
-    this.#warn(
-      'JOB_CLOCK_SKEW',
-      `"${this.name}": the clock of ${String(latest.owner)} is ${formatElapsed(leadMs)} ahead of this machine's. The server (${this.#client.backend.kind}) has no clock, so the job runs by the fastest one. Synchronize the clocks.`,
-    )
-  }
-
   /** The server's time, as far as it is known. */
-  get #now(): number {
+  get now(): number {
     const { runtime } = this.#client.timing
     const offsetMs = this.#serverOffsetMs
     return Math.floor(offsetMs === undefined ? runtime.wallMs() : runtime.monotonicMs() + offsetMs)
   }
 }
 
+function planAttempt(
+  lease: LeaseHandle,
+  state: JobState,
+  scheduledAt: number,
+  retryLimits: RetryLimits | undefined,
+): Attempt {
+  const previous = state.attempts.findLast((each) => each.scheduledAt === scheduledAt)
+  const triggerIds = state.triggers
+    .filter((trigger) => trigger.scheduledAt === scheduledAt)
+    .slice(0, MAX_SERVED_TRIGGERS)
+    .map(({ record }) => record.id)
+  const isRerun = scheduledAt < state.period.start
+  return {
+    runId: String(lease.fencingToken),
+    scheduledAt,
+    originalAt: previous?.originalAt,
+    attempt: (previous?.attempt ?? 0) + 1,
+    startedAt: state.now,
+    dueAt: state.success || isRerun ? state.dueAt : Math.min(state.dueAt, scheduledAt),
+    triggerIds: triggerIds.length > 0 ? triggerIds : previous?.triggerIds && [],
+    isRerun: isRerun || undefined,
+    removalId: state.removal?.id ?? previous?.removalId,
+    // A started replica also retries an attempt of `run`.
+    retryLimits: retryLimits ?? previous?.retryLimits,
+  }
+}
+
 /** The function has not started, so a closed client must not be reported as a lost lease. */
 function throwIfLost({ loss }: LeaseHandle): void {
   if (loss) throw loss.reason === 'closed' ? loss.cause : loss
-}
-
-/** Whether an attempt ended after `time`. The record of a crash says only when it was noticed. */
-function hasRunPast(outcome: AttemptRecord, time: number): boolean {
-  const isCrash = outcome.type === 'failed' && outcome.error === undefined
-  return !isCrash && outcome.at > time
 }
 
 function toDates({ start, end }: Period): { readonly scheduledAt: Date; readonly dueAt: Date } {

@@ -6,13 +6,19 @@
  * | `scheduler.ts`   | when a started job makes an attempt                     |
  * | `coordinator.ts` | whether an attempt may begin, for every kind of trigger |
  * | `cron.ts`        | the occurrences of a schedule                           |
+ * | `zones.ts`       | which of them are the same in two time zones            |
+ * | `slots.ts`       | how many attempts a client makes at once                |
  * | `claim.ts`       | the outcome of one attempt                              |
  * | `log.ts`         | the records on the server, which `records.ts` defines   |
+ * | `history.ts`     | what those records mean                                 |
+ * | `reporter.ts`    | events and warnings                                     |
  * | `status.ts`      | what operators see                                      |
  * | `operations.ts`  | what operators do                                       |
- * | `wake-ups.ts`    | how idle replicas learn of that                         |
+ * | `follow.ts`      | what has become of an operator's trigger                |
+ * | `wake-ups.ts`    | how idle replicas learn of an operation                 |
  */
 import type { Client } from '../core/client.ts'
+import type { InternalLease } from '../core/lease/lease.ts'
 import { getEnclosingLocksOfClient } from '../core/lock-context.ts'
 import { formatQueueName } from '../core/request/options.ts'
 import { ClosedError, HoldfastError, LeaseLostError } from '../errors.ts'
@@ -27,10 +33,13 @@ import { abortRemainingWork, runAndRelease, warnOfLossAfterCommit } from '../pri
 import type { JobClaim } from './claim.ts'
 import { JobCoordinator } from './coordinator.ts'
 import { JobScheduler, parseStartOptions } from './scheduler.ts'
+import { runInSlot } from './slots.ts'
 import type { Job, JobContext, JobOptions, JobResult, JobRunOptions } from './types.ts'
 
 const RUN_OPTION_NAMES: ReadonlySet<string> = new Set(['wait'])
 const OVERDUE_ADVICE = 'If such a run is normal, set maxHold to the longest acceptable time.'
+
+const leasesOfRuns = new WeakSet<InternalLease>()
 
 /** Implements `Locks.job`. */
 export function createJob<T>(
@@ -53,8 +62,14 @@ export function createJob<T>(
     checkOptionNames(runOptions, RUN_OPTION_NAMES)
     const wait = runOptions.wait ?? undefined
     warnIfWaitInSeconds(client.log, wait)
-    const claim = await coordinator.claim(wait === undefined ? wait : parseDuration(wait, 'wait'))
-    return claim.status === 'claimed' ? runClaimed(client, claim, fn) : claim
+    const waitMs = wait === undefined ? wait : parseDuration(wait, 'wait')
+    const attempt = async (): Promise<JobResult<T>> => {
+      const claim = await coordinator.claim(waitMs)
+      return claim.status === 'claimed' ? runClaimed(client, claim, fn) : claim
+    }
+    // A job that runs another one shares its slot, because it would wait for itself otherwise.
+    const hasSlot = getEnclosingLocksOfClient(client).some(({ lease }) => leasesOfRuns.has(lease))
+    return hasSlot ? attempt() : runInSlot(client, attempt)
   }
 
   const job: Job<T> = {
@@ -100,6 +115,7 @@ async function runClaimed<T>(
   isFailureLogged = false,
 ): Promise<JobResult<T>> {
   const { lease, attempt, isTriggered } = claim
+  leasesOfRuns.add(lease)
   const stopWatchingExit = lease.addInternalListener('exiting', () =>
     client.log.warn(
       'JOB_FAILED',

@@ -13,7 +13,7 @@ import { addMs } from '../runtime/instant.ts'
 import type { LockClientDependencies } from '../primitives/lockable.ts'
 import { createSharedRequest } from '../util/command.ts'
 import type { LogSnapshot, StoredRecord } from './records.ts'
-import { parseRecords } from './records.ts'
+import { isTrigger, parseRecords } from './records.ts'
 
 const QUEUE_PREFIX = 'job:'
 
@@ -64,7 +64,7 @@ export class JobLog {
     const options = { priority: 'urgent', lockName: this.#name } as const
     const { status } = await this.#client.retrier.send(this.#toCommand(record), options, retry)
     // A retry finds a tombstone if a replica has already served the first copy of a trigger.
-    if (status === 'not-found' && record.stored.type === 'triggered') return
+    if (status === 'not-found' && isTrigger(record.stored)) return
     if (status !== 'held') throw new UnavailableError(this.#name, `the record was ${status}`)
   }
 
@@ -85,7 +85,7 @@ export class JobLog {
     for (const record of records) {
       // A delayed copy of a trigger's write could arrive after the attempt that served it has left
       // the log, and the trigger would be pending again.
-      const tombstone = record.type === 'triggered'
+      const tombstone = isTrigger(record)
       const ref = this.#getRef(record)
       void releaser.release({ op: 'release', ref, retainMs: 0, tombstone }, until)
     }

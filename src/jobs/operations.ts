@@ -1,23 +1,39 @@
 /** What operators do to a job: pause, resume, trigger and remove it. */
-import { listQueues, pollQueueSnapshots } from '../core/inspect.ts'
-import { HoldfastError } from '../errors.ts'
-import { didYouMean } from '../util/format.ts'
+import { listQueues } from '../core/inspect.ts'
+import { ArgumentRangeError, ArgumentTypeError, HoldfastError } from '../errors.ts'
+import { describeValue, didYouMean } from '../util/format.ts'
 import { DAY_MS } from '../util/time-units.ts'
 import { checkName, checkOptionNames, checkOptionalString } from '../util/validate.ts'
 import { registerTasks } from '../primitives/background-task.ts'
 import type { LockClientDependencies } from '../primitives/lockable.ts'
+import type { Calendar } from './cron.ts'
+import type { History } from './history.ts'
+import { selectPendingTriggers, summarize } from './history.ts'
 import { getLogQueueName, JobLog } from './log.ts'
-import type { AttemptRecord, JobRecord, LogSnapshot, Operation } from './records.ts'
-import { findAttemptOfTrigger, findLatest, getRecordTtlMs } from './records.ts'
+import type { JobRecord, LogSnapshot, Operation } from './records.ts'
+import { findLatest, getRecordTtlMs, isAttempt, isTrigger, parseRecords } from './records.ts'
 import { RECORD_RETENTION_MS, tryCreateCalendar } from './records.ts'
-import type { JobOperationOptions } from './types.ts'
+import type { JobOperationOptions, JobTriggerOptions } from './types.ts'
 import { wakeReplicas } from './wake-ups.ts'
 
 /** Each record needs a TTL, but a pause must not end by itself. */
 const PAUSE_TTL_MS = 10 * 366 * DAY_MS
 /** Limits the search for a close match. */
 const MAX_SEARCHED_JOBS = 10_000
+/** A calendar needs an earlier occurrence, and a record has no negative time. */
+const EARLIEST_RERUN = Date.UTC(1980, 0)
+/** Each is a record, which every read of the log carries. */
+const MAX_PENDING_RERUNS = 100
 const OPTION_NAMES: ReadonlySet<string> = new Set(['reason', 'operator'])
+const TRIGGER_OPTION_NAMES: ReadonlySet<string> = new Set([...OPTION_NAMES, 'scheduledAt'])
+
+/** What it takes to follow a trigger. */
+export interface StoredTrigger {
+  readonly id: string
+  readonly type: Operation['type']
+  /** The last attempt before it, or 0. */
+  readonly lastRunId: number
+}
 
 /** Implements `Admin.pauseJob`. */
 export async function pauseJob(
@@ -25,13 +41,14 @@ export async function pauseJob(
   name: string,
   options: JobOperationOptions,
 ): Promise<boolean> {
+  checkOptions(options, OPTION_NAMES)
   const job = await readKnownJob(scope, name, options)
   const pause = findPause(job)
   // A stored pause is written again, because a failed call may still remove its record: a pause
   // that is retracted, or a resume that is delayed. Without a new reason, the record is a copy.
-  await append(job, 'paused', options.reason === undefined ? pause : undefined)
+  await append(job, { type: 'paused' }, options.reason === undefined ? pause : undefined)
   // A trigger from before the pause must not override it.
-  await remove(job, ['paused', 'triggered'])
+  await remove(job, ['paused', 'triggered', 'rerun'])
   await wakeReplicas(scope.client, job.log.queueName)
   return !pause
 }
@@ -41,74 +58,145 @@ export async function resumeJob(scope: LockClientDependencies, name: string): Pr
   const job = await readKnownJob(scope, name)
   // The record would skip an occurrence that is due, or hide one that was missed.
   if (!findPause(job)) return false
-  await append(job, 'resumed')
+  await append(job, { type: 'resumed' })
   await remove(job, ['paused', 'resumed'])
   await wakeReplicas(scope.client, job.log.queueName)
   return true
 }
 
-/** Implements `Admin.triggerJob`, and returns the ID of the trigger. */
+/** Implements `Admin.triggerJob`. */
 export async function triggerJob(
   scope: LockClientDependencies,
   name: string,
-  options: JobOperationOptions,
-): Promise<string> {
+  options: JobTriggerOptions,
+): Promise<StoredTrigger> {
+  checkOptions(options, TRIGGER_OPTION_NAMES)
+  const requestedAt = parseScheduledAt(options.scheduledAt)
   const job = await readKnownJob(scope, name, options)
-  const id = await append(job, 'triggered')
+  const operation: Operation =
+    requestedAt === undefined ? { type: 'triggered' } : planRerun(job, requestedAt)
+  const id = await append(job, operation)
   // The new trigger replaces those that are pending, so that the log does not grow.
-  await remove(job, ['triggered'])
+  if (operation.type === 'triggered') await remove(job, ['triggered'])
   await wakeReplicas(scope.client, job.log.queueName)
-  return id
+  const runIds = job.records.filter(isAttempt).map(({ runId }) => Number(runId))
+  return { id, type: operation.type, lastRunId: Math.max(0, ...runIds) }
+}
+
+function parseScheduledAt(scheduledAt: unknown): number | undefined {
+  if (scheduledAt === undefined) return undefined
+  // `instanceof` would fail for a Date from another realm, as in Jest.
+  const isDate = Object.prototype.toString.call(scheduledAt) === '[object Date]'
+  if (isDate && !Number.isNaN(Number(scheduledAt))) return Number(scheduledAt)
+  const value = isDate ? 'an invalid Date' : describeValue(scheduledAt)
+  throw new ArgumentTypeError(
+    `scheduledAt is ${value}; pass a Date, such as new Date('2027-01-05T02:00Z')`,
+  )
+}
+
+/** @throws `RangeError` if the time is no past occurrence, or too many reruns are pending. */
+function planRerun(job: KnownJob, requestedAt: number): Operation {
+  const { name, records, schedule } = job
+  if (!schedule)
+    throw new ArgumentRangeError(`"${name}" has a schedule that this version cannot read`)
+  const { attempts, period } = schedule.history
+  // The status shows an attempt from before a change of the zone with its original time.
+  const scheduledAt =
+    attempts.find(({ originalAt }) => originalAt === requestedAt)?.scheduledAt ?? requestedAt
+  const { start, end } = schedule.calendar(
+    Math.max(EARLIEST_RERUN, Math.min(scheduledAt, period.start)),
+  )
+  if (start !== scheduledAt) {
+    const format = (at: number): string => new Date(at).toISOString()
+    const nearest =
+      start === period.start
+        ? `the latest is ${format(start)}`
+        : `the nearest are ${format(start)} and ${format(end)}`
+    throw new ArgumentRangeError(
+      `scheduledAt is ${format(requestedAt)}, which is no past occurrence of "${name}"; ${nearest}`,
+    )
+  }
+  const pending = selectPendingTriggers(records).filter(({ type }) => type === 'rerun')
+  if (pending.length >= MAX_PENDING_RERUNS)
+    throw new ArgumentRangeError(
+      `"${name}" has ${MAX_PENDING_RERUNS} pending triggers with a scheduledAt, which is the limit; wait until some have run`,
+    )
+  return { type: 'rerun', scheduledAt }
 }
 
 /** Implements `Admin.removeJob`. */
 export async function removeJob(scope: LockClientDependencies, name: string): Promise<void> {
-  const { log, records } = await readKnownJob(scope, name)
+  const read = await readJob(scope, name, {})
+  const { log, records } = read
+  const removal = records.findLast(({ type }) => type === 'removed')
+  // Another replica has removed the job, and nothing has happened since.
+  if (removal && records.every(({ type }) => type === 'removed')) return
+  const job = await toKnownJob(read, findLatest(records) ?? removal)
+  await append(job, { type: 'removed', dueAt: findDueAtAfterRemoval(job) })
   for (const record of records) await log.removeDurably(record)
   // A job that is still started then comes back at once, and can be operated again.
   await wakeReplicas(scope.client, log.queueName)
 }
 
-/** Returns the attempt that serves a trigger, or `undefined` if none starts until `signal` aborts. */
-export async function waitForTriggeredAttempt(
-  scope: LockClientDependencies,
-  name: string,
-  triggerId: string,
-  signal: AbortSignal,
-): Promise<AttemptRecord | undefined> {
-  const log = new JobLog(scope, name)
-  for await (const snapshot of pollQueueSnapshots(scope.client, name, log.queueName, { signal })) {
-    const attempt = findAttemptOfTrigger(log.parse(snapshot).records, triggerId)
-    if (attempt) return attempt
-  }
-  return undefined
+/** An attempt may be ahead of this clock, and of the occurrences in the latest record's zone. */
+function findDueAtAfterRemoval({ schedule }: KnownJob): number | undefined {
+  if (!schedule) return undefined
+  const { attempts, removedUntil } = schedule.history
+  const last = attempts.at(-1)
+  return Math.max(removedUntil, last ? schedule.calendar(last.scheduledAt).end : 0)
 }
 
-interface KnownJob extends LogSnapshot {
+interface ReadJob extends LogSnapshot {
   readonly scope: LockClientDependencies
+  readonly name: string
   readonly log: JobLog
-  readonly latest: JobRecord
   readonly options: JobOperationOptions
 }
 
-/** @throws `JOB_NOT_FOUND` if the server has no record of the job. */
+interface KnownJob extends ReadJob {
+  /** The record that has the job's schedule. */
+  readonly latest: JobRecord
+  /** Absent if this version cannot read that schedule. */
+  readonly schedule: { readonly calendar: Calendar; readonly history: History } | undefined
+}
+
+function checkOptions(options: JobOperationOptions, names: ReadonlySet<string>): void {
+  checkOptionNames(options, names)
+  checkOptionalString(options.reason, 'reason')
+  checkOptionalString(options.operator, 'operator')
+}
+
+async function readJob(
+  scope: LockClientDependencies,
+  name: string,
+  options: JobOperationOptions,
+): Promise<ReadJob> {
+  checkName(name)
+  await registerTasks(scope.client, `job:${name}`)
+  const log = new JobLog(scope, name)
+  return { ...(await log.readConsistently()), scope, name, log, options }
+}
+
 async function readKnownJob(
   scope: LockClientDependencies,
   name: string,
   options: JobOperationOptions = {},
 ): Promise<KnownJob> {
-  checkName(name)
-  checkOptionNames(options, OPTION_NAMES)
-  checkOptionalString(options.reason, 'reason')
-  checkOptionalString(options.operator, 'operator')
-  await registerTasks(scope.client, `job:${name}`)
-  const log = new JobLog(scope, name)
-  const snapshot = await log.readConsistently()
-  const latest = findLatest(snapshot.records)
-  if (latest) return { ...snapshot, scope, log, latest, options }
-  const advice =
-    (await suggestName(scope, name)) || '. A job is known once a program has started or run it.'
-  throw new HoldfastError('JOB_NOT_FOUND', name, `there is no job "${name}"${advice}`)
+  const job = await readJob(scope, name, options)
+  return toKnownJob(job, findLatest(job.records))
+}
+
+/** @throws `JOB_NOT_FOUND` without a record. */
+async function toKnownJob(job: ReadJob, latest: JobRecord | undefined): Promise<KnownJob> {
+  const { scope, name } = job
+  if (!latest) {
+    const advice =
+      (await suggestName(scope, name)) || '. A job is known once a program has started or run it.'
+    throw new HoldfastError('JOB_NOT_FOUND', name, `there is no job "${name}"${advice}`)
+  }
+  const calendar = tryCreateCalendar(latest)
+  const schedule = calendar && { calendar, history: summarize(job, latest, calendar) }
+  return { ...job, latest, schedule }
 }
 
 /** Looks for a typo, and for the name with the `prefix` of an application. */
@@ -117,7 +205,8 @@ async function suggestName(scope: LockClientDependencies, name: string): Promise
   const names: string[] = []
   try {
     for await (const page of listQueues(scope.client, [queuePrefix], 0)) {
-      names.push(...page.map((queue) => queue.name.slice(queuePrefix.length)))
+      const jobs = page.filter((queue) => findLatest(parseRecords(queue, 0)))
+      names.push(...jobs.map((queue) => queue.name.slice(queuePrefix.length)))
       if (names.length >= MAX_SEARCHED_JOBS) break
     }
   } catch {
@@ -133,11 +222,7 @@ function findPause({ records }: KnownJob): JobRecord | undefined {
 }
 
 /** Returns the ID of the new record, which has the time, reason and owner of `original`, if set. */
-async function append(
-  job: KnownJob,
-  type: Operation['type'],
-  original?: JobRecord,
-): Promise<string> {
+async function append(job: KnownJob, operation: Operation, original?: JobRecord): Promise<string> {
   const { scope, log, latest, now, options } = job
   const { cron, timeZone } = latest
   const id = scope.client.timing.runtime.token()
@@ -147,10 +232,10 @@ async function append(
     reason: options.reason,
     owner: operator,
   }
-  const stored = { type, id, cron, timeZone, at, reason }
+  const stored = { ...operation, id, cron, timeZone, at, reason }
   const anonymous = { host: undefined, pid: undefined, user: undefined }
   try {
-    const ttlMs = getTtlMs(type, job)
+    const ttlMs = getTtlMs(operation, job)
     await log.append({ stored, ttlMs, ...(owner && { owner: { ...anonymous, ...owner } }) })
   } catch (error) {
     // A write that is only delayed could undo the operator's next call.
@@ -160,13 +245,13 @@ async function append(
   return id
 }
 
-function getTtlMs(type: Operation['type'], { latest, now }: KnownJob): number {
-  if (type === 'paused') return PAUSE_TTL_MS
+function getTtlMs(operation: Operation, { schedule, now }: KnownJob): number {
+  if (operation.type === 'paused') return PAUSE_TTL_MS
   // A trigger expires before the record of any attempt, so it cannot become pending again.
-  const calendar = type === 'resumed' && tryCreateCalendar(latest)
-  return calendar ? getRecordTtlMs(calendar, now) : RECORD_RETENTION_MS
+  if (isTrigger(operation) || !schedule) return RECORD_RETENTION_MS
+  return getRecordTtlMs(schedule.calendar, now)
 }
 
-async function remove({ log, records }: KnownJob, types: readonly string[]): Promise<void> {
-  for (const record of records) if (types.includes(record.type)) await log.removeDurably(record)
+async function remove({ log, records }: KnownJob, kinds: readonly string[]): Promise<void> {
+  for (const record of records) if (kinds.includes(record.type)) await log.removeDurably(record)
 }

@@ -7,11 +7,12 @@ import type { RetryLimit } from '../core/transport/retrier.ts'
 import { checkName } from '../util/validate.ts'
 import { registerTasks } from '../primitives/background-task.ts'
 import type { LockClientDependencies } from '../primitives/lockable.ts'
-import type { Period } from './cron.ts'
 import { isInterval } from './cron.ts'
+import type { History } from './history.ts'
+import { getRetryAt, summarize } from './history.ts'
 import { getLogQueueName, JobLog } from './log.ts'
 import type { AttemptRecord, LogSnapshot } from './records.ts'
-import { findLatest, getRetryAt, summarize, tryCreateCalendar } from './records.ts'
+import { findLatest, tryCreateCalendar } from './records.ts'
 import { toJobAttempt, toJobOperation } from './records.ts'
 import type { JobAttempt, JobRun, JobStatus } from './types.ts'
 
@@ -108,7 +109,7 @@ async function readStatus(
   const calendar = latest && tryCreateCalendar(latest)
   if (!latest || !calendar) return currentRun && { ...EMPTY_STATUS, name, currentRun }
   const history = summarize(current, latest, calendar)
-  const { attempts, dueAt, pause, triggers } = history
+  const { attempts, period, lastAttempt, dueAt, pause, removal, triggers } = history
   // In the order in which they ran. After a schedule change, a later run may have an earlier occurrence.
   const runs = attempts.toSorted((a, b) => Number(a.runId) - Number(b.runId))
   const ended = runs.filter(
@@ -116,20 +117,22 @@ async function readStatus(
       attempt.type !== 'started' ||
       (attempt.runId !== runId && snapshot.records.some(({ id }) => id === attempt.id)),
   )
-  const lastSuccess = ended.findLast(({ type }) => type === 'succeeded')
-  const lastFailure = ended.findLast(({ type }) => type !== 'succeeded')
+  const successes = ended.filter(({ type }) => type === 'succeeded')
+  const failures = ended.filter(({ type }) => type !== 'succeeded')
+  const lastSuccess = successes.at(-1)
+  const lastFailure = failures.at(-1)
   const expectedAt = calendar(now - MISSED_AFTER_MS).start
   const isAttempted = (attempts.at(-1)?.scheduledAt ?? 0) >= expectedAt
-  const period = calendar(now)
-  const hasFailedLast = lastFailure?.scheduledAt === period.start && lastFailure === attempts.at(-1)
-  const mayRetry = lastFailure && hasFailedLast && !pause && !currentRun
+  const hasFailedLast =
+    lastAttempt && lastAttempt === attempts.at(-1) && failures.includes(lastAttempt)
+  const mayRetry = hasFailedLast && !pause && !removal && !currentRun
   const zoneSuffix = isInterval(latest.cron) ? '' : ` (${toSafeString(latest.timeZone)})`
   return {
     name,
     schedule: toSafeString(latest.cron) + zoneSuffix,
     nextAt: new Date(period.end),
     dueAt: new Date(dueAt),
-    isFailing: lastFailure !== undefined && isAfter(lastFailure, lastSuccess),
+    isFailing: failures.some((failure) => !successes.some((success) => mends(success, failure))),
     isMissed: dueAt <= expectedAt && !isAttempted && !currentRun,
     lastSuccess: lastSuccess && toJobAttempt(lastSuccess),
     lastFailure: lastFailure && toJobAttempt(lastFailure),
@@ -139,16 +142,19 @@ async function readStatus(
     })),
     currentRun,
     pause: pause && toJobOperation(pause),
-    pendingTrigger: triggers[0] && toJobOperation(triggers[0]),
-    ...(mayRetry ? predictRetry(lastFailure, history.lastSuccess, period, now) : NO_RETRY),
+    pendingTrigger: triggers[0] && toJobOperation(triggers[0].record),
+    ...(mayRetry ? predictRetry(lastAttempt, history, now) : NO_RETRY),
   }
 }
 
-/** A retry that fails after a late success does not count, but a triggered rerun does. */
-function isAfter(failure: AttemptRecord, success: AttemptRecord | undefined): boolean {
-  if (!success) return true
-  const isNeedlessRetry = failure.scheduledAt === success.scheduledAt && !failure.triggerIds
-  return !isNeedlessRetry && Number(failure.runId) > Number(success.runId)
+/** Whether a failure no longer counts because of a success. */
+function mends(success: AttemptRecord, failure: AttemptRecord): boolean {
+  // A retry that fails after a late success was needless, unlike an attempt that serves a trigger.
+  if (failure.scheduledAt === success.scheduledAt && !failure.triggerIds?.length) return true
+  // The rerun of an earlier night says nothing about tonight.
+  const isUnrelated =
+    success.isRerun && !failure.isRerun && success.scheduledAt < failure.scheduledAt
+  return !isUnrelated && Number(success.runId) > Number(failure.runId)
 }
 
 const NO_RETRY = { nextRetry: undefined, hasGivenUp: false } as const
@@ -156,14 +162,12 @@ const NO_RETRY = { nextRetry: undefined, hasGivenUp: false } as const
 /** Says what follows the failure of the current occurrence's last attempt. */
 function predictRetry(
   failure: AttemptRecord,
-  success: AttemptRecord | undefined,
-  period: Period,
+  { success, period }: History,
   now: number,
 ): Pick<JobStatus, 'nextRetry' | 'hasGivenUp'> {
   const { retryLimits, attempt, scheduledAt } = failure
   // Without limits, an external scheduler decides. An occurrence that has succeeded is not retried.
-  if (typeof retryLimits?.maxAttempts !== 'number' || success?.scheduledAt === scheduledAt)
-    return NO_RETRY
+  if (typeof retryLimits?.maxAttempts !== 'number' || success) return NO_RETRY
   // The backoff after a crash starts when a replica notices it, which is now at the earliest.
   const at = failure.type === 'failed' ? failure.at : now
   const retryAt = getRetryAt({ attempt, scheduledAt, at }, retryLimits, now)

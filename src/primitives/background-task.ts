@@ -1,8 +1,10 @@
 /**
  * A client runs one started job or campaign of each name. A second one replaces the first, which
- * would otherwise keep running the old code after a hot reload.
+ * would otherwise keep running the old code after a hot reload. Two in one synchronous stretch of
+ * code are no reload, but a loop that gives all its tasks one name.
  */
 import type { Client } from '../core/client.ts'
+import { ArgumentTypeError } from '../errors.ts'
 
 /** A started job or a campaign. */
 export interface BackgroundTask {
@@ -24,7 +26,14 @@ export interface ReplaceOptions<T> {
 /** The latest tasks of each client by a key such as `job:report`, until they have ended. */
 const tasksByClient = new WeakMap<Client, Map<string, BackgroundTask>>()
 
-/** Starts a task, and stops the client's previous task of the same kind and name. */
+/** The tasks that the synchronous code which is still running has started. */
+const freshTasks = new WeakSet<BackgroundTask>()
+
+/**
+ * Starts a task, and stops the client's previous task of the same kind and name.
+ *
+ * @throws `TypeError` if that one has only just been started.
+ */
 export function replaceTask<T extends BackgroundTask>(
   client: Client,
   { kind, name, start }: ReplaceOptions<T>,
@@ -32,6 +41,10 @@ export function replaceTask<T extends BackgroundTask>(
   const key = `${kind}:${name}`
   const tasks = getTasks(client)
   const previous = tasks.get(key)
+  if (previous && !previous.isStopped && freshTasks.has(previous))
+    throw new ArgumentTypeError(
+      `this client has just started the ${kind} "${name}"; give each ${kind} its own name, such as "${name}/" and a tenant's ID, or call stop() first`,
+    )
   const task = start(previous?.ended)
   // Register first: `stop` runs the application's abort listeners, which may start another task.
   tasks.set(key, task)
@@ -42,6 +55,8 @@ export function replaceTask<T extends BackgroundTask>(
       `this client has started the ${kind} "${name}" again, which stops the earlier one. To replace it on purpose, as in a hot reload, call stop() first. Otherwise, give each ${kind} its own name or its own client.`,
     )
   previous?.stop()
+  freshTasks.add(task)
+  void Promise.resolve().then(() => freshTasks.delete(task))
   return task
 }
 

@@ -2,7 +2,8 @@
 import fc from 'fast-check'
 import { expect, test } from 'vitest'
 import type { AttemptRecord, JobRecord } from '../../src/jobs/records.ts'
-import { parseRecords, selectObsolete, summarize } from '../../src/jobs/records.ts'
+import { parseRecords } from '../../src/jobs/records.ts'
+import { selectObsolete, summarize } from '../../src/jobs/history.ts'
 import { createCachedCalendar } from '../../src/jobs/cron.ts'
 
 const SCHEDULE = { cron: '@hourly', timeZone: 'UTC' }
@@ -56,7 +57,8 @@ test('the cleanup after a failure keeps the last success, in any order of the re
 test("a pause ends when the server has counted down the record, if the operator's clock is ahead", () => {
   const times = { at: NEXT_SCHEDULED_AT, writtenAt: NEXT_SCHEDULED_AT, elapsedTtlMs: 400 }
   const resumed = { ...SCHEDULE, ...times, type: 'resumed', id: 'r', owner: {} } as const
-  expect(readLog([resumed]).skipsUntil).toBe(SCHEDULED_AT + 600)
+  // By that clock, the next occurrence would be skipped too.
+  expect(readLog([resumed]).skipsUntil).toBe(NEXT_SCHEDULED_AT)
 })
 
 test('a record that is removed during the read does not count as having lasted its whole TTL', () => {

@@ -164,7 +164,11 @@ export const jobMutants: readonly Mutant[] = [
     name: 'job-ignores-second-read',
     description: 'a job relies on the read before the lock, and repeats a run that has just ended',
     patches: [
-      { file: COORDINATOR, find: 'limit, RUN_RULES)', replace: 'limit, { isDue: () => true })' },
+      {
+        file: COORDINATOR,
+        find: 'limit, RUN_RULES)',
+        replace: 'limit, { selectDue: ({ period }) => period.start })',
+      },
     ],
     maxSeeds: 50,
   },

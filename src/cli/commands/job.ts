@@ -4,18 +4,21 @@ import { assessJob } from '../../admin/status.ts'
 import { describeOwner, formatOwner } from '../../core/request/owner-info.ts'
 import type { Locks } from '../../locks.ts'
 import { getDependencies } from '../../locks.ts'
-import { triggerJob, waitForTriggeredAttempt } from '../../jobs/operations.ts'
+import type { TriggerProgress } from '../../jobs/follow.ts'
+import { followTrigger } from '../../jobs/follow.ts'
+import { triggerJob } from '../../jobs/operations.ts'
 import { toJobAttempt } from '../../jobs/records.ts'
 import { describeJobFailure } from '../../jobs/status.ts'
-import type { JobStatus } from '../../jobs/types.ts'
+import type { JobAttempt, JobStatus } from '../../jobs/types.ts'
 import { MAX_TIMER_MS } from '../../runtime/runtime.ts'
 import { onAbort } from '../../util/abort.ts'
-import { getErrorCode } from '../../util/error-info.ts'
+import { getErrorCode, getErrorMessage } from '../../util/error-info.ts'
 import { formatDuration, stripControlChars } from '../../util/format.ts'
 import { withoutRetries } from '../../admin/admin.ts'
 import type { CliCommand } from '../args.ts'
 import { COMMON_OPTIONS, DURATION_HELP, defineCommand } from '../args.ts'
 import type { ExitStatus } from '../exit.ts'
+import { EXIT_CODE, getExitCode, usageError } from '../exit.ts'
 import { formatInstant, formatPlanned, suggestJobCommand, toJobJson } from '../format-job.ts'
 import { withLockClient } from '../open-client.ts'
 import { logInfo, printResult } from '../output.ts'
@@ -76,39 +79,65 @@ export const jobTrigger: CliCommand = defineCommand({
   positional: 'NAME',
   summary: 'run a job now',
   description: [
-    'Ask for one more attempt at the latest occurrence of the job NAME, even if that has succeeded or the job is paused. Then wait until a replica has started it, and print which one. If the job is already running, the triggered run starts after that run ends.',
-    'If no replica starts it in time, the trigger stays pending for up to a week, and the exit code is still 0. The job then runs as soon as a replica starts, or holdfast run --cron is called for it. holdfast job pause cancels it.',
-    'With --json, the output is the status of the job, as in holdfast show, plus the field started, which is the attempt that has started, or null.',
+    'Ask for one more attempt at the latest occurrence of the job NAME, even if that has succeeded or the job is paused. Then wait until a replica has started it, and print which one. If the job is already running, the triggered run starts after that run ends. If the attempt has already failed by then, the exit code is 1.',
+    'With --follow, wait for the outcome of the attempt. The exit code is 0 only after a success. It is 1 after a failure or a cancelled trigger, and 75 if --wait elapses first.',
+    'Without --follow, if no replica starts it in time, the trigger stays pending for up to a week, and the exit code is still 0. The job then runs as soon as a replica starts, or holdfast run --cron is called for it. holdfast job pause cancels it.',
+    'With --json, the output is the status of the job, as in holdfast show, plus the field started, which is the attempt that has started, or null, and the field outcome, which is succeeded, failed or null.',
+    'TIME is a past occurrence with its zone, such as 2027-01-05T02:00+01:00.',
     DURATION_HELP,
   ],
   options: {
-    wait: { short: 'w', value: 'DURATION', help: 'how long to wait for the start; default: 20s' },
+    'scheduled-at': { value: 'TIME', help: 'run this occurrence, instead of the latest' },
+    follow: { short: 'f', help: 'wait for the outcome, and exit with 1 if the run fails' },
+    wait: {
+      short: 'w',
+      value: 'DURATION',
+      help: 'how long to wait; default: 20s, or no limit with --follow',
+    },
     ...REASON_OPTION,
     ...COMMON_OPTIONS,
   },
-  examples: [{ text: "repeat today's report", line: 'holdfast job trigger report' }],
-  execute: ({ values: { url, reason, wait = DEFAULT_TRIGGER_WAIT_MS }, positional: name }) =>
-    operate(url, name, async (locks) => {
+  examples: [
+    { text: "repeat today's report", line: 'holdfast job trigger report' },
+    {
+      text: 'repeat a night, and wait for it',
+      line: 'holdfast job trigger report --scheduled-at 2027-01-05T02:00Z --follow',
+    },
+  ],
+  execute: ({ values, positional: name }) =>
+    operate(values.url, name, async (locks) => {
+      const { reason, follow, 'scheduled-at': scheduledAt } = values
+      const { wait = follow ? Infinity : DEFAULT_TRIGGER_WAIT_MS } = values
       const scope = getDependencies(locks)
-      const signal = AbortSignal.timeout(Math.min(Math.ceil(wait), MAX_TIMER_MS))
+      const signal = wait > MAX_TIMER_MS ? undefined : AbortSignal.timeout(Math.ceil(wait))
       // An outage must not outlast a short --wait.
-      onAbort(signal, () => scope.client.retrier.stop())
-      const triggerId = await triggerJob(scope, name, { reason })
-      const progress = setTimeout(
-        () => logInfo(`triggered; waiting up to ${formatDuration(wait)} for a replica to start it`),
+      if (signal) onAbort(signal, () => scope.client.retrier.stop())
+      const trigger = await triggerJob(scope, name, { reason, scheduledAt }).catch(nameFlag)
+      const limit = signal ? ` up to ${formatDuration(wait)}` : ''
+      const goal = follow ? 'its outcome' : 'a replica to start it'
+      const notice = setTimeout(
+        () => logInfo(`triggered; waiting${limit} for ${goal}`),
         PROGRESS_DELAY_MS,
       )
-      // The trigger is stored, so a failed poll must not invite a retry, which could run it twice.
-      const record = await waitForTriggeredAttempt(scope, name, triggerId, signal).catch(() => {})
-      clearTimeout(progress)
+      let progress: TriggerProgress = { stage: 'pending' }
+      let unfinishedCode: number = EXIT_CODE.lockHeld
+      try {
+        for await (progress of followTrigger(scope, name, trigger, signal))
+          if (progress.stage !== 'pending' && (progress.stage !== 'started' || !follow)) break
+      } catch (error) {
+        logInfo(
+          `the trigger is stored, but cannot be followed: ${stripControlChars(getErrorMessage(error))}`,
+        )
+        unfinishedCode = getExitCode(error)
+      }
+      clearTimeout(notice)
       const job = await tryInspect(locks, name)
-      if (!record) return { text: describeUnstartedTrigger(job), job, started: null }
-      const { finishedAt: _, error, ...started } = toJobAttempt(record)
-      const where = describeOwner(started.owner)
-      const run = `attempt ${started.attempt} for ${formatInstant(started.scheduledAt)}`
-      const failure =
-        record.type === 'failed' ? `, and has failed (${describeJobFailure({ error })})` : ''
-      return { text: `has started on ${where}: ${run}${failure}`, job, started }
+      const report = describeProgress(progress, job)
+      if (report.outcome)
+        return { ...report, job, code: report.outcome === 'failed' ? EXIT_CODE.jobFailed : 0 }
+      // The trigger is stored, so only --follow may invite a retry, which could run it twice.
+      const code = progress.stage === 'gone' ? EXIT_CODE.jobFailed : unfinishedCode
+      return { ...report, job, code: follow ? code : 0 }
     }),
 })
 
@@ -116,7 +145,7 @@ export const jobRemove: CliCommand = defineCommand({
   positional: 'NAME',
   summary: 'delete the records of a job',
   description: [
-    'Delete the history of the job NAME, and any pause or pending trigger. Use it for a job that you have removed from the code, which would otherwise be listed as missed. A job that is still started comes back at once, and is not paused.',
+    'Delete the history of the job NAME, and any pause or pending trigger. Use it for a job that you have removed from the code, which would otherwise be listed as missed. A job that is still started comes back at once, is not paused, and waits for its next occurrence.',
   ],
   options: COMMON_OPTIONS,
   examples: [{ text: 'after its code is gone', line: 'holdfast job remove old-report' }],
@@ -127,10 +156,12 @@ export const jobRemove: CliCommand = defineCommand({
     }),
 })
 
-/** `text` follows the job's name. The other fields, and those of `job`, are printed for `--json`. */
+/** `text` follows the job's name. Further fields, and those of `job`, are printed for `--json`. */
 interface Report {
   readonly text: string
   readonly job?: JobStatus | undefined
+  /** The exit code, if it is not 0. */
+  readonly code?: number
 }
 
 async function operate<R extends Report>(
@@ -138,7 +169,12 @@ async function operate<R extends Report>(
   name: string,
   perform: (locks: Locks) => Promise<R>,
 ): Promise<ExitStatus> {
-  const { text, job, ...fields } = await withLockClient(url, perform).catch((error: unknown) => {
+  const {
+    text,
+    job,
+    code = 0,
+    ...fields
+  } = await withLockClient(url, perform).catch((error: unknown) => {
     if (getErrorCode(error) === 'JOB_NOT_FOUND') checkNameIsNotToken(name)
     throw error
   })
@@ -147,7 +183,7 @@ async function operate<R extends Report>(
     ...(job && toJobJson(assessJob(job))),
     ...fields,
   })
-  return { code: 0 }
+  return { code }
 }
 
 /** Only the report depends on this, so a failed lookup must not change the exit code. */
@@ -162,8 +198,35 @@ function describeCurrentRun(job: JobStatus | undefined, verb: string): string {
   return owner ? `; the run in progress on ${owner} ${verb}` : ''
 }
 
-function describeUnstartedTrigger(job: JobStatus | undefined): string {
-  if (job && !job.pendingTrigger) return 'was triggered, and the trigger is no longer pending'
+function nameFlag(error: unknown): never {
+  const message = getErrorMessage(error)
+  if (!message.startsWith('scheduledAt ')) throw error
+  throw usageError(stripControlChars(message).replace('scheduledAt', '--scheduled-at'))
+}
+
+interface TriggerReport extends Report {
+  readonly started: Omit<JobAttempt, 'finishedAt' | 'error'> | null
+  readonly outcome: 'succeeded' | 'failed' | null
+}
+
+function describeProgress(
+  { stage, attempt }: TriggerProgress,
+  job: JobStatus | undefined,
+): TriggerReport {
+  if (!attempt) return { text: describeUnstartedTrigger(stage, job), started: null, outcome: null }
+  const { finishedAt: _, error, ...started } = toJobAttempt(attempt)
+  const run = `attempt ${started.attempt} for ${formatInstant(started.scheduledAt)}`
+  const text = `has started on ${describeOwner(started.owner)}: ${run}`
+  if (stage === 'started') return { text, started, outcome: null }
+  if (stage === 'succeeded') return { text: `${text}, and has succeeded`, started, outcome: stage }
+  const retry = job?.nextRetry ? `; next: ${describeNextStep(job, formatPlanned)}` : ''
+  const failure = `${text}, and has failed (${describeJobFailure({ error })})${retry}`
+  return { text: failure, started, outcome: 'failed' }
+}
+
+function describeUnstartedTrigger(stage: 'pending' | 'gone', job: JobStatus | undefined): string {
+  if (stage === 'gone' || (job && !job.pendingTrigger))
+    return 'was triggered, and the trigger is no longer pending'
   const cause =
     describeCurrentRun(job, 'has to end first') ||
     '. It stays pending until a replica or holdfast run --cron serves it'

@@ -1,0 +1,71 @@
+/** Follows an operator's trigger to the attempt that serves it. */
+import { pollQueueSnapshots } from '../core/inspect.ts'
+import { FAIL_FAST } from '../core/transport/retrier.ts'
+import type { LockClientDependencies } from '../primitives/lockable.ts'
+import { isPermanentError } from '../util/backoff.ts'
+import { findAttemptOfTrigger, selectPendingTriggers } from './history.ts'
+import { JobLog } from './log.ts'
+import type { StoredTrigger } from './operations.ts'
+import type { AttemptRecord, JobRecord } from './records.ts'
+import { isAttempt } from './records.ts'
+import { readHolder } from './status.ts'
+
+/**
+ * - `pending`: no attempt has started.
+ * - `gone`: the log has neither the trigger nor its attempt, as after a pause or a removal.
+ * - `crashed`: the attempt has lost its lock without an outcome.
+ */
+export type TriggerProgress =
+  | { readonly stage: 'pending' | 'gone'; readonly attempt?: undefined }
+  | { readonly stage: AttemptStage; readonly attempt: AttemptRecord }
+
+type AttemptStage = 'started' | 'succeeded' | 'failed' | 'crashed'
+
+/** Yields the progress of a trigger once a second, until `signal` aborts. Outlasts an outage. */
+export async function* followTrigger(
+  scope: LockClientDependencies,
+  name: string,
+  trigger: StoredTrigger,
+  signal: AbortSignal | undefined,
+): AsyncGenerator<TriggerProgress> {
+  const log = new JobLog(scope, name)
+  const confirm = async ({ stage, attempt }: TriggerProgress): Promise<TriggerProgress> => {
+    const holder = attempt && (await readHolder(scope, name, FAIL_FAST))
+    if (attempt && String(holder?.fencingToken) === attempt.runId) return { stage, attempt }
+    // A poll may be stale, and an attempt records its outcome before it releases the lock.
+    const progress = findProgress((await log.readConsistently(FAIL_FAST)).records, trigger)
+    const hasCrashed = attempt && progress.attempt?.id === attempt.id
+    return hasCrashed ? { stage: 'crashed', attempt } : progress
+  }
+  const onError = (error: unknown): void => {
+    if (isPermanentError(error, true)) throw error
+  }
+  const options = { signal, onError }
+  for await (const snapshot of pollQueueSnapshots(scope.client, name, log.queueName, options)) {
+    const polled = findProgress(log.parse(snapshot).records, trigger)
+    const isCertain = polled.stage !== 'started' && polled.stage !== 'gone'
+    const progress = isCertain ? polled : await confirm(polled).catch(onError)
+    if (progress) yield progress
+  }
+}
+
+function findProgress(records: readonly JobRecord[], trigger: StoredTrigger): TriggerProgress {
+  const own = findAttemptOfTrigger(records, trigger.id)
+  if (own) return toProgress(own)
+  // A later trigger for the latest occurrence replaces an earlier one, and stands in for it.
+  const isReplaceable = trigger.type === 'triggered'
+  const isPending = selectPendingTriggers(records).some(({ id, type }) =>
+    isReplaceable ? type === 'triggered' : id === trigger.id,
+  )
+  if (isPending) return { stage: 'pending' }
+  const other = records
+    .filter(isAttempt)
+    .findLast(
+      (each) => Number(each.runId) > trigger.lastRunId && each.triggerIds?.length && !each.isRerun,
+    )
+  return isReplaceable && other ? toProgress(other) : { stage: 'gone' }
+}
+
+function toProgress(attempt: AttemptRecord): TriggerProgress {
+  return { stage: attempt.type as AttemptStage, attempt }
+}
