@@ -83,6 +83,7 @@ export const REFERENCE_PAGES: readonly ReferencePage[] = [
       'JobStatus',
       'JobRetry',
       'JobOperation*',
+      'JobTriggerOptions',
     ],
   },
   {

@@ -162,7 +162,9 @@ describe.each(BACKEND_SERVERS)('%s', (kind, start) => {
       expect(await callJob(second, 'reset')).toBe('done')
       await second.admin.removeJob('reset')
     }
-    await expect(first.admin.removeJob('reset')).rejects.toMatchObject({ code: 'JOB_NOT_FOUND' })
+    await first.admin.removeJob('reset')
+    expect(await first.admin.inspectJob('reset')).toBeUndefined()
+    await expect(first.admin.removeJob('rest')).rejects.toMatchObject({ code: 'JOB_NOT_FOUND' })
   })
 
   test('a paused job runs only when it is triggered, on one of its replicas', async () => {

@@ -42,6 +42,7 @@ const HIDDEN_DECLARATIONS: Record<string, string> = {
   download: `const download = async (_signal?: unknown): Promise<string> => 'the prices'`,
   save: `const save = async (_what: unknown, _how?: { fencingToken?: bigint; fencingTokens?: bigint[]; signal?: AbortSignal }): Promise<void> => new Promise((done) => setTimeout(done, 1))`,
   writeReport: `const writeReport = async (_at: Date, _how: { signal: AbortSignal }): Promise<void> => {}`,
+  bill: `const bill = async (_id: string, _run: { scheduledAt: Date }): Promise<void> => {}`,
   lead: `const lead = async (term: { signal: AbortSignal }): Promise<void> => { if (!term.signal.aborted) await new Promise((done) => setTimeout(done, 200)) }`,
 }
 

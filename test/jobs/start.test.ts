@@ -692,6 +692,23 @@ test('start replaces a job of the same name after its run, as after a hot reload
   expect(warnings).toEqual([expect.stringMatching(/TASK_REPLACED: .* job "report".* stop\(\)/)])
 })
 
+test('start throws if the same synchronous code has started that name, and keeps the first job', async () => {
+  const { locks, until, warnings } = await createCluster()
+  const served: string[] = []
+  const start = (tenant: string) =>
+    locks.job('sync', { cron: '@daily' }, () => served.push(tenant)).start()
+  void start('stopped').stop()
+  start('first')
+  expect(() => start('second')).toThrow(
+    expect.objectContaining({
+      code: 'INVALID_ARGUMENT',
+      message: expect.stringMatching(/just started the job "sync"; give each job its own name/),
+    }),
+  )
+  await until(2, '12:00')
+  expect([served, warnings]).toEqual([['first'], []])
+})
+
 test('a started job keeps its process alive until it is stopped or its client is closed', async () => {
   const { locks, runtime, time } = await createCluster()
   let holdCount = 0

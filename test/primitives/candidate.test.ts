@@ -455,6 +455,15 @@ test('a second campaign of a client replaces the first, after its term has ended
   expect([second.isLeader, unrelated.isLeader, warnings]).toEqual([true, true, [REPLACED]])
 })
 
+test('a second campaign in the same synchronous code throws, and the first one leads', async () => {
+  const world = createWorld()
+  const log: string[] = []
+  campaign(world, 'first', log)
+  expect(() => campaign(world, 'second', log)).toThrow(/just started the election "a"/)
+  await world.time.advance(1000)
+  expect(log).toEqual(['first started'])
+})
+
 test('a replaced follower leaves the queue', async () => {
   collectWarnings()
   const world = createWorld()
