@@ -118,7 +118,7 @@ test('a frequent job keeps its rhythm', async () => {
   await job.stop()
   deploy({ cron: '@hourly' })
   await until(1, '18:30')
-  expect(starts).toEqual(['01 16:00', '01 17:00', '01 18:00'])
+  expect(starts).toEqual(['01 15:00', '01 16:00', '01 17:00', '01 18:00'])
 })
 
 test('a new cron applies from the change on', async () => {

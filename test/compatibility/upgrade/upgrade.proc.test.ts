@@ -7,7 +7,7 @@ import { execFile } from 'node:child_process'
 import { mkdtempSync, readFileSync, rmSync, writeFileSync } from 'node:fs'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
-import { fileURLToPath, pathToFileURL } from 'node:url'
+import { fileURLToPath } from 'node:url'
 import { promisify } from 'node:util'
 import fc from 'fast-check'
 import { Redis } from 'ioredis'
@@ -44,7 +44,7 @@ import { RedisServer } from '../../harness/servers/redis.ts'
 import type { Worker } from '../../harness/helpers/workers.ts'
 import { startWorker, createTempDirectory } from '../../harness/helpers/workers.ts'
 import { AFTER_NEXT, NEXT } from './next.ts'
-import { checkOutReleases, createPatchedVersion } from './versions.ts'
+import { checkOutReleases, createPatchedVersion, load } from './versions.ts'
 import { createServerClock } from '../../harness/helpers/conformance/skip-time.ts'
 
 const releases = checkOutReleases()
@@ -605,8 +605,4 @@ async function readSqlFunctions(root: string): Promise<ReadonlyMap<string, strin
   return new Map(
     parts.map((part) => [/^[^(]+/.exec(part)![0], part.slice(0, part.lastIndexOf('$$'))]),
   )
-}
-
-function load(root: string, file: string): Promise<object> {
-  return import(pathToFileURL(join(root, 'src', file)).href) as Promise<object>
 }

@@ -14,7 +14,7 @@ import {
 } from 'node:fs'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
-import { fileURLToPath } from 'node:url'
+import { fileURLToPath, pathToFileURL } from 'node:url'
 import { afterAll } from 'vitest'
 import { applyPatches } from '../../simulation/mutant.ts'
 import type { Patch } from '../../simulation/mutant.ts'
@@ -88,4 +88,9 @@ function createVersionFolder(): string {
   mkdirSync(join(folder, 'dist'))
   writeFileSync(join(folder, 'dist/index.js'), "export * from '../src/index.ts'\n")
   return folder
+}
+
+/** Imports a source file of a version. */
+export function load(root: string, file: string): Promise<object> {
+  return import(pathToFileURL(join(root, 'src', file)).href) as Promise<object>
 }
