@@ -11,7 +11,14 @@ import type { History } from './history.ts'
 import { selectPendingTriggers, summarize } from './history.ts'
 import { getLogQueueName, JobLog } from './log.ts'
 import type { JobRecord, LogSnapshot, Operation } from './records.ts'
-import { findLatest, getRecordTtlMs, isAttempt, isTrigger, parseRecords } from './records.ts'
+import {
+  findLatest,
+  getRecordTtlMs,
+  isAttempt,
+  isRemoved,
+  isTrigger,
+  parseRecords,
+} from './records.ts'
 import { RECORD_RETENTION_MS, tryCreateCalendar } from './records.ts'
 import type { JobOperationOptions, JobTriggerOptions } from './types.ts'
 import { wakeReplicas } from './wake-ups.ts'
@@ -128,9 +135,8 @@ function planRerun(job: KnownJob, requestedAt: number): Operation {
 export async function removeJob(scope: LockClientDependencies, name: string): Promise<void> {
   const read = await readJob(scope, name, {})
   const { log, records } = read
+  if (isRemoved(records)) return
   const removal = records.findLast(({ type }) => type === 'removed')
-  // Another replica has removed the job, and nothing has happened since.
-  if (removal && records.every(({ type }) => type === 'removed')) return
   const job = await toKnownJob(read, findLatest(records) ?? removal)
   await append(job, { type: 'removed', dueAt: findDueAtAfterRemoval(job) })
   for (const record of records) await log.removeDurably(record)

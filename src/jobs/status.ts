@@ -12,7 +12,7 @@ import type { History } from './history.ts'
 import { getRetryAt, summarize } from './history.ts'
 import { getLogQueueName, JobLog } from './log.ts'
 import type { AttemptRecord, LogSnapshot } from './records.ts'
-import { findLatest, tryCreateCalendar } from './records.ts'
+import { findLatest, isRemoved, tryCreateCalendar } from './records.ts'
 import { toJobAttempt, toJobOperation } from './records.ts'
 import type { JobAttempt, JobRun, JobStatus } from './types.ts'
 
@@ -45,10 +45,11 @@ export async function* listJobs(
   await registerTasks(scope.client, `job:${prefix}`)
   const nameOffset = getLogQueueName(scope, '').length
   for await (const page of listQueues(scope.client, [getLogQueueName(scope, prefix)], 0)) {
-    const reads = page.map((snapshot) => {
+    const reads = page.map(async (snapshot) => {
       const name = snapshot.name.slice(nameOffset)
       const log = new JobLog(scope, name)
-      return readStatus(scope, name, log, log.parse(snapshot))
+      const parsed = log.parse(snapshot)
+      return isRemoved(parsed.records) ? undefined : readStatus(scope, name, log, parsed)
     })
     yield* (await Promise.all(reads)).filter((status) => status !== undefined)
   }
