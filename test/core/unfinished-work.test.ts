@@ -117,7 +117,8 @@ describe.each(Object.entries(METHODS))('%s', (methodName, method) => {
   })
 
   test('refuses a generator', async () => {
-    for (const generator of [generateAsync(), generate(), [1].values().map(String)]) {
+    const helper = ([1].values() as unknown as number[]).map(String)
+    for (const generator of [generateAsync(), generate(), helper]) {
       const { outcome } = await callWith(method, generator)
       expect(unwrap(outcome.error)).toBeInstanceOf(TypeError)
       expect(unwrap(outcome.error)).toMatchObject(REFUSAL)
