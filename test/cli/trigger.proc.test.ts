@@ -14,12 +14,13 @@ async function setUp(work: (context: JobContext) => unknown = () => {}) {
   await locks.job('x', YEARLY, () => {}).run()
   const trigger = (...args: string[]) =>
     sandbox.start(['job', 'trigger', 'x', '--url', sandbox.url, ...args]).ended
-  const untilPending = (reason: string) =>
-    expect
+  const untilPending = async (reason: string) => {
+    await expect
       .poll(async () => (await locks.admin.inspectJob('x'))?.pendingTrigger?.reason, {
         timeout: 60_000,
       })
       .toBe(reason)
+  }
   return { sandbox, locks, job: locks.job('x', YEARLY, work), trigger, untilPending }
 }
 
