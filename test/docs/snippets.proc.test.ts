@@ -228,7 +228,8 @@ test.for(
     // stands for, and no test may publish anything.
     .filter(
       ({ page, code }) =>
-        page !== 'docs/releasing.md' && !/npm (?:pack|test|run demo|install holdfast)/.test(code),
+        page !== 'docs/releasing.md' &&
+        !/npm (?:pack|test|run demo|install (?:holdfast|git\+))/.test(code),
     )
     .map(toTestCase),
 )('%s runs', async ([, { code }]) => {
