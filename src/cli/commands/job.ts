@@ -79,7 +79,8 @@ export const jobTrigger: CliCommand = defineCommand({
   positional: 'NAME',
   summary: 'run a job now',
   description: [
-    'Ask for one more attempt at the latest occurrence of the job NAME, even if that has succeeded or the job is paused. Then wait until a replica has started it, and print which one. If the job is already running, the triggered run starts after that run ends. If the attempt has already failed by then, the exit code is 1.',
+    'Ask for one more attempt at the latest occurrence of the job NAME, even if that has succeeded or the job is paused. Then wait until a replica has started it.',
+    'If the job is already running, the triggered run starts after that run ends. If the attempt has failed by the time that its start is reported, the exit code is 1.',
     'With --follow, wait for the outcome of the attempt. The exit code is 0 only after a success. It is 1 after a failure or a cancelled trigger, and 75 if --wait elapses first.',
     'Without --follow, if no replica starts it in time, the trigger stays pending for up to a week, and the exit code is still 0. The job then runs as soon as a replica starts, or holdfast run --cron is called for it. holdfast job pause cancels it.',
     'With --json, the output is the status of the job, as in holdfast show, plus the field started, which is the attempt that has started, or null, and the field outcome, which is succeeded, failed or null.',
