@@ -210,7 +210,7 @@ const PARSERS: {
       throw invalidValueError(
         flag,
         value,
-        'a time with its zone, such as 2027-01-05T02:00Z or 2027-01-05T02:00+01:00',
+        'a valid time with its zone, such as 2027-01-05T02:00Z or 2027-01-05T02:00+01:00',
       )
     return time
   },

@@ -91,8 +91,8 @@ export interface ConnectOptions {
   readonly grace?: Duration | undefined
   /**
    * How many jobs this client runs at once. A job that waits for its turn holds no lease, uses up no
-   * attempt, and is free for another replica. {@link Job.run} waits for its turn too, unless a job's
-   * function calls it.
+   * attempt, and is free for another replica. {@link Job.run} waits for its turn too, regardless of
+   * its `wait`. The calls of `run` inside a job's function are part of that job, and are not counted.
    *
    * @defaultValue `Infinity`
    */

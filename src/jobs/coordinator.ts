@@ -20,7 +20,7 @@ import { toStoredError } from '../core/request/stored-error.ts'
 import type { RetryLimit } from '../core/transport/retrier.ts'
 import { FAIL_FAST } from '../core/transport/retrier.ts'
 import { isHeldByEnclosingCode } from '../core/deadlock-detector.ts'
-import { LockBusyError, UnavailableError } from '../errors.ts'
+import { HoldfastError, LockBusyError, UnavailableError } from '../errors.ts'
 import type { TimeoutInstant } from '../runtime/instant.ts'
 import { addMs, DISTANT_PAST, msBetween } from '../runtime/instant.ts'
 import { onAbort } from '../util/abort.ts'
@@ -36,9 +36,17 @@ import type { JobState } from './history.ts'
 import { MAX_CLOCK_SKEW_MS, moveDueAt, selectObsolete, summarize } from './history.ts'
 import type { Attempt, AttemptRecord, Entry, LogSnapshot } from './records.ts'
 import type { RetryLimits, StoredRecord } from './records.ts'
-import { findLatest, getRecordTtlMs, hasSchedule, toJobAttempt, toJobOperation } from './records.ts'
+import {
+  findLatest,
+  getOriginalAt,
+  getRecordTtlMs,
+  hasSchedule,
+  toJobAttempt,
+  toJobOperation,
+} from './records.ts'
 import type { Expectations, JobWarner } from './reporter.ts'
 import { JobReporter } from './reporter.ts'
+import type { Slot } from './slots.ts'
 import type { JobLockMetadata } from './status.ts'
 import { readHolder, toJobRun } from './status.ts'
 import type { JobOptions, JobSkip } from './types.ts'
@@ -78,6 +86,7 @@ interface WaitLimit {
   readonly deadline: TimeoutInstant
   readonly signal: AbortSignal | undefined
   readonly retry: RetryLimit
+  readonly slot?: Slot | undefined
 }
 
 /** For the scheduler, which has a loop of its own. */
@@ -126,20 +135,25 @@ export class JobCoordinator {
    *
    * @param waitMs - If not set, the call does not wait for another run, but outlasts a short outage.
    * @param signal - Cancels the wait.
+   * @param slot - Is granted if an attempt starts. The caller must release it.
    */
-  async claim(waitMs: number | undefined, signal?: AbortSignal): Promise<JobClaim | JobSkip> {
+  async claim(
+    waitMs: number | undefined,
+    signal?: AbortSignal,
+    slot?: Slot,
+  ): Promise<JobClaim | JobSkip> {
     let outcome: JobClaim | JobSkip | undefined
     try {
       const deadline = addMs(this.#client.timing.timeouts.now(), waitMs ?? 0)
       const until = waitMs === undefined ? undefined : deadline
       const retry = { until, signal: signal ?? this.#stopping.signal }
-      return (outcome = await this.#claimOrSkip({ deadline, signal, retry }))
+      return (outcome = await this.#claimOrSkip({ deadline, signal, retry, slot }))
     } finally {
       if (outcome?.status !== 'claimed') this.reporter.emit('skipped')
     }
   }
 
-  /** Makes the calls in progress fail fast in an outage. */
+  /** Makes the calls in progress fail fast in an outage, and while they wait for a slot. */
   stopRetrying(): void {
     this.#stopping.abort()
     this.#stopping = new AbortController()
@@ -149,6 +163,13 @@ export class JobCoordinator {
     let state = await this.#readAfterImminentOccurrence(limit)
     while (RUN_RULES.selectDue(state) !== undefined) {
       const lease = await this.#acquireWithin(state, limit)
+      // The slot comes second, so that a call which skips or waits for the lock takes none.
+      if (lease && limit.slot?.request() === false) {
+        await lease.release()
+        await this.#waitForSlot(limit.slot, limit.retry.signal)
+        state = await this.read(limit)
+        continue
+      }
       if (lease) {
         const outcome = await this.#beginIfDue(lease, limit, RUN_RULES)
         if (outcome instanceof JobClaim) return outcome
@@ -164,6 +185,20 @@ export class JobCoordinator {
     return pause
       ? { status: 'paused', ...toJobOperation(pause), ...toDates(period) }
       : { status: 'done', ...toJobAttempt(success!), ...toDates(period) }
+  }
+
+  async #waitForSlot(slot: Slot, signal: AbortSignal | undefined): Promise<void> {
+    const { promise, resolve } = Promise.withResolvers<void>()
+    slot.onGrant = resolve
+    const stopListening = signal && onAbort(signal, () => resolve())
+    if (!slot.request() && !signal?.aborted) await promise
+    stopListening?.()
+    if (signal?.aborted)
+      throw new HoldfastError(
+        'STOPPED',
+        this.name,
+        `"${this.name}" was stopped while it waited for its turn under jobConcurrency`,
+      )
   }
 
   /** A trigger fires by this machine's clock, which may be a little ahead of the server's. */
@@ -255,6 +290,7 @@ export class JobCoordinator {
         throw signal?.aborted ? error : thrown
       })
     }
+    limit.slot?.release()
     const waitMs = msBetween(timing.timeouts.now(), limit.deadline)
     return waitMs > 0 ? this.#acquire(state, waitMs, limit.signal, true) : undefined
   }
@@ -431,15 +467,16 @@ function planAttempt(
   retryLimits: RetryLimits | undefined,
 ): Attempt {
   const previous = state.attempts.findLast((each) => each.scheduledAt === scheduledAt)
-  const triggerIds = state.triggers
-    .filter((trigger) => trigger.scheduledAt === scheduledAt)
-    .slice(0, MAX_SERVED_TRIGGERS)
-    .map(({ record }) => record.id)
+  const triggers = state.triggers.filter((trigger) => trigger.scheduledAt === scheduledAt)
+  const triggerIds = triggers.slice(0, MAX_SERVED_TRIGGERS).map(({ record }) => record.id)
+  // An operator may have named the occurrence by its time in another zone.
+  const named = triggers.map(({ record }) => record).find((record) => record.type === 'rerun')
+  const originalAt = getOriginalAt(previous ?? named ?? { scheduledAt })
   const isRerun = scheduledAt < state.period.start
   return {
     runId: String(lease.fencingToken),
     scheduledAt,
-    originalAt: previous?.originalAt,
+    originalAt: originalAt === scheduledAt ? undefined : originalAt,
     attempt: (previous?.attempt ?? 0) + 1,
     startedAt: state.now,
     dueAt: state.success || isRerun ? state.dueAt : Math.min(state.dueAt, scheduledAt),

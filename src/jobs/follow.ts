@@ -29,13 +29,19 @@ export async function* followTrigger(
   signal: AbortSignal | undefined,
 ): AsyncGenerator<TriggerProgress> {
   const log = new JobLog(scope, name)
-  const confirm = async ({ stage, attempt }: TriggerProgress): Promise<TriggerProgress> => {
-    const holder = attempt && (await readHolder(scope, name, FAIL_FAST))
-    if (attempt && String(holder?.fencingToken) === attempt.runId) return { stage, attempt }
+  const confirm = async ({ attempt }: TriggerProgress): Promise<TriggerProgress> => {
+    const holder = await readHolder(scope, name, FAIL_FAST)
+    if (attempt && String(holder?.fencingToken) === attempt.runId)
+      return { stage: 'started', attempt }
     // A poll may be stale, and an attempt records its outcome before it releases the lock.
-    const progress = findProgress((await log.readConsistently(FAIL_FAST)).records, trigger)
-    const hasCrashed = attempt && progress.attempt?.id === attempt.id
-    return hasCrashed ? { stage: 'crashed', attempt } : progress
+    const { records } = await log.readConsistently(FAIL_FAST)
+    const progress = findProgress(records, trigger)
+    if (attempt && progress.attempt?.id === attempt.id) return { stage: 'crashed', attempt }
+    // A removal deletes the record of a start, while the run goes on and will record its outcome.
+    const isRunning = holder && holder.fencingToken > trigger.lastRunId
+    const mayEnd =
+      progress.stage === 'gone' && isRunning && records.some(({ type }) => type === 'removed')
+    return mayEnd ? { stage: 'pending' } : progress
   }
   const onError = (error: unknown): void => {
     if (isPermanentError(error, true)) throw error

@@ -19,6 +19,10 @@ const TAKEOVER_DELAY_MS = 60_000
 const MAX_CLOCK_LEAD_MS = 100 * 366 * DAY_MS
 /** How many successes, and how many failures, the log keeps. Two schedules may be in use. */
 const KEPT_OUTCOME_COUNT = 3
+/** How long the outcome of a rerun stays, so that the command that follows it sees it. */
+const RERUN_OUTCOME_MS = 60_000
+/** Each is a record, which every read of the log carries. */
+export const MAX_RERUNS = 100
 /** Keeps a backoff finite. */
 const MAX_DOUBLINGS = 60
 /** etcd counts a TTL down in whole seconds. */
@@ -187,12 +191,14 @@ export function selectPendingTriggers(records: readonly JobRecord[]): JobRecord[
 
 /** Returns when the attempt after a failed one is due, or `Infinity` if the limits allow none. */
 export function getRetryAt(
-  { attempt, at, scheduledAt }: Pick<AttemptRecord, 'attempt' | 'at' | 'scheduledAt'>,
+  failure: Pick<AttemptRecord, 'attempt' | 'at' | 'scheduledAt' | 'originalAt'>,
   { maxAttempts, backoffMs, startWithinMs }: RetryLimits,
   now: number,
 ): number {
+  const { attempt, at } = failure
   const dueAt = at + backoffMs * 2 ** Math.min(attempt - 1, MAX_DOUBLINGS)
-  const isAllowed = attempt < maxAttempts && Math.max(dueAt, now) <= scheduledAt + startWithinMs
+  const isAllowed =
+    attempt < maxAttempts && Math.max(dueAt, now) <= getOriginalAt(failure) + startWithinMs
   return isAllowed ? dueAt : Infinity
 }
 
@@ -211,8 +217,9 @@ export function selectObsolete(
   outcome: Entry & Attempt,
 ): JobRecord[] {
   const outcomes = selectOutcomes(records).filter(({ runId }) => runId !== outcome.runId)
-  const select = (type: Entry['type']): JobRecord[] => outcomes.filter((each) => each.type === type)
-  const keepLast = (type: Entry['type']): JobRecord[] =>
+  const select = (type: Entry['type']): AttemptRecord[] =>
+    outcomes.filter((each) => each.type === type)
+  const keepLast = (type: Entry['type']): AttemptRecord[] =>
     select(type).slice(Number(type === outcome.type) - KEPT_OUTCOME_COUNT)
   // After a clock was set back, the latest occurrence may not be among the last ones recorded.
   const latest = [lastSuccess, attempts.findLast(({ runId }) => runId !== outcome.runId)]
@@ -223,7 +230,21 @@ export function selectObsolete(
       isAttempt(other) ? other.runId === each.runId && other !== each : serves(each, other.id),
     ),
   )
-  const kept = [latest, superseding, select('started'), keepLast('succeeded'), keepLast('failed')]
+  const reruns = outcomes.filter(({ isRerun }) => isRerun)
+  const recent = reruns.filter(({ at }) => at > outcome.startedAt - RERUN_OUTCOME_MS)
+  // Without the success of its rerun, a failure would count again.
+  const mending = keepLast('failed').map(({ scheduledAt }) =>
+    reruns.findLast((each) => each.type === 'succeeded' && each.scheduledAt === scheduledAt),
+  )
+  const kept = [
+    latest,
+    superseding,
+    recent.slice(-MAX_RERUNS),
+    mending,
+    select('started'),
+    keepLast('succeeded'),
+    keepLast('failed'),
+  ]
   const keptIds = new Set(kept.flat().map((record) => record?.id))
   return records.filter((record) => {
     if (isTrigger(record))

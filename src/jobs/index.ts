@@ -33,7 +33,7 @@ import { abortRemainingWork, runAndRelease, warnOfLossAfterCommit } from '../pri
 import type { JobClaim } from './claim.ts'
 import { JobCoordinator } from './coordinator.ts'
 import { JobScheduler, parseStartOptions } from './scheduler.ts'
-import { runInSlot } from './slots.ts'
+import { Slot } from './slots.ts'
 import type { Job, JobContext, JobOptions, JobResult, JobRunOptions } from './types.ts'
 
 const RUN_OPTION_NAMES: ReadonlySet<string> = new Set(['wait'])
@@ -63,13 +63,15 @@ export function createJob<T>(
     const wait = runOptions.wait ?? undefined
     warnIfWaitInSeconds(client.log, wait)
     const waitMs = wait === undefined ? wait : parseDuration(wait, 'wait')
-    const attempt = async (): Promise<JobResult<T>> => {
-      const claim = await coordinator.claim(waitMs)
-      return claim.status === 'claimed' ? runClaimed(client, claim, fn) : claim
+    // A job that runs another one would wait for its own slot.
+    const isNested = getEnclosingLocksOfClient(client).some(({ lease }) => leasesOfRuns.has(lease))
+    const slot = isNested ? undefined : new Slot(client)
+    try {
+      const claim = await coordinator.claim(waitMs, undefined, slot)
+      return claim.status === 'claimed' ? await runClaimed(client, claim, fn) : claim
+    } finally {
+      slot?.release()
     }
-    // A job that runs another one shares its slot, because it would wait for itself otherwise.
-    const hasSlot = getEnclosingLocksOfClient(client).some(({ lease }) => leasesOfRuns.has(lease))
-    return hasSlot ? attempt() : runInSlot(client, attempt)
   }
 
   const job: Job<T> = {

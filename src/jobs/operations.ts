@@ -3,12 +3,12 @@ import { listQueues } from '../core/inspect.ts'
 import { ArgumentRangeError, ArgumentTypeError, HoldfastError } from '../errors.ts'
 import { describeValue, didYouMean } from '../util/format.ts'
 import { DAY_MS } from '../util/time-units.ts'
-import { checkName, checkOptionNames, checkOptionalString } from '../util/validate.ts'
+import { checkName, checkOptionNames, checkOptionalString, isDate } from '../util/validate.ts'
 import { registerTasks } from '../primitives/background-task.ts'
 import type { LockClientDependencies } from '../primitives/lockable.ts'
-import type { Calendar } from './cron.ts'
+import type { Calendar, Period } from './cron.ts'
 import type { History } from './history.ts'
-import { selectPendingTriggers, summarize } from './history.ts'
+import { MAX_RERUNS, selectPendingTriggers, summarize } from './history.ts'
 import { getLogQueueName, JobLog } from './log.ts'
 import type { JobRecord, LogSnapshot, Operation } from './records.ts'
 import {
@@ -22,6 +22,7 @@ import {
 import { RECORD_RETENTION_MS, tryCreateCalendar } from './records.ts'
 import type { JobOperationOptions, JobTriggerOptions } from './types.ts'
 import { wakeReplicas } from './wake-ups.ts'
+import { moveOccurrence } from './zones.ts'
 
 /** Each record needs a TTL, but a pause must not end by itself. */
 const PAUSE_TTL_MS = 10 * 366 * DAY_MS
@@ -29,8 +30,6 @@ const PAUSE_TTL_MS = 10 * 366 * DAY_MS
 const MAX_SEARCHED_JOBS = 10_000
 /** A calendar needs an earlier occurrence, and a record has no negative time. */
 const EARLIEST_RERUN = Date.UTC(1980, 0)
-/** Each is a record, which every read of the log carries. */
-const MAX_PENDING_RERUNS = 100
 const OPTION_NAMES: ReadonlySet<string> = new Set(['reason', 'operator'])
 const TRIGGER_OPTION_NAMES: ReadonlySet<string> = new Set([...OPTION_NAMES, 'scheduledAt'])
 
@@ -92,10 +91,8 @@ export async function triggerJob(
 
 function parseScheduledAt(scheduledAt: unknown): number | undefined {
   if (scheduledAt === undefined) return undefined
-  // `instanceof` would fail for a Date from another realm, as in Jest.
-  const isDate = Object.prototype.toString.call(scheduledAt) === '[object Date]'
-  if (isDate && !Number.isNaN(Number(scheduledAt))) return Number(scheduledAt)
-  const value = isDate ? 'an invalid Date' : describeValue(scheduledAt)
+  if (isDate(scheduledAt) && !Number.isNaN(Number(scheduledAt))) return Number(scheduledAt)
+  const value = isDate(scheduledAt) ? 'an invalid Date' : describeValue(scheduledAt)
   throw new ArgumentTypeError(
     `scheduledAt is ${value}; pass a Date, such as new Date('2027-01-05T02:00Z')`,
   )
@@ -106,13 +103,15 @@ function planRerun(job: KnownJob, requestedAt: number): Operation {
   const { name, records, schedule } = job
   if (!schedule)
     throw new ArgumentRangeError(`"${name}" has a schedule that this version cannot read`)
-  const { attempts, period } = schedule.history
-  // The status shows an attempt from before a change of the zone with its original time.
-  const scheduledAt =
-    attempts.find(({ originalAt }) => originalAt === requestedAt)?.scheduledAt ?? requestedAt
-  const { start, end } = schedule.calendar(
-    Math.max(EARLIEST_RERUN, Math.min(scheduledAt, period.start)),
-  )
+  const { calendar, history } = schedule
+  const { period } = history
+  const findPeriod = (at: number): Period =>
+    calendar(Math.max(EARLIEST_RERUN, Math.min(at, period.start)))
+  const isOccurrence = findPeriod(requestedAt).start === requestedAt
+  const scheduledAt = isOccurrence
+    ? requestedAt
+    : (findInEarlierZone(job, requestedAt) ?? requestedAt)
+  const { start, end } = findPeriod(scheduledAt)
   if (start !== scheduledAt) {
     const format = (at: number): string => new Date(at).toISOString()
     const nearest =
@@ -124,11 +123,24 @@ function planRerun(job: KnownJob, requestedAt: number): Operation {
     )
   }
   const pending = selectPendingTriggers(records).filter(({ type }) => type === 'rerun')
-  if (pending.length >= MAX_PENDING_RERUNS)
+  if (pending.length >= MAX_RERUNS)
     throw new ArgumentRangeError(
-      `"${name}" has ${MAX_PENDING_RERUNS} pending triggers with a scheduledAt, which is the limit; wait until some have run`,
+      `"${name}" has ${MAX_RERUNS} pending triggers with a scheduledAt, which is the limit; wait until some have run`,
     )
-  return { type: 'rerun', scheduledAt }
+  return { type: 'rerun', scheduledAt, originalAt: requestedAt }
+}
+
+/** The status and the warnings show a night from before a change of the zone with its old time. */
+function findInEarlierZone(
+  { records, latest, schedule, now }: KnownJob,
+  at: number,
+): number | undefined {
+  if (at > now) return undefined
+  const attempt = schedule?.history.attempts.find(({ originalAt }) => originalAt === at)
+  const others = records.filter(({ timeZone }) => timeZone !== latest.timeZone)
+  return (
+    attempt?.scheduledAt ?? others.map((other) => moveOccurrence(at, other, latest)).find(Boolean)
+  )
 }
 
 /** Implements `Admin.removeJob`. */

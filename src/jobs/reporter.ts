@@ -112,10 +112,14 @@ export class JobReporter {
     this.emit('missed')
     // Preventing that overlap is what the lock is for, and a run that hangs is reported as overdue.
     if (previous && hasRunPast(previous, missedAt)) return
+    const isLimited = this.#client.limits.jobConcurrency < Infinity
+    const causes = isLimited
+      ? 'downtime, an outage or too low a jobConcurrency'
+      : 'downtime or an outage'
     const limit = isTooLate ? `within ${formatElapsed(startWithinMs)}` : 'before the next one'
     this.#warn(
       'JOB_MISSED',
-      `"${this.#job.name}" has missed its occurrence of ${new Date(missedAt).toISOString()}: no attempt could start ${limit}. Check for downtime or an outage. To skip occurrences on purpose, pause the job.`,
+      `"${this.#job.name}" has missed its occurrence of ${new Date(missedAt).toISOString()}: no attempt could start ${limit}. Check for ${causes}. To skip occurrences on purpose, pause the job.`,
     )
   }
 

@@ -1,52 +1,42 @@
 /** Implements `jobConcurrency`: the attempts of one client take turns, in the order in which they ask. */
 import type { Client } from '../core/client.ts'
 
-/** The permission to make one attempt, or a place in the queue for it. */
-export interface Slot {
-  readonly isGranted: boolean
-  /** Frees the slot, or leaves the queue. */
-  release(): void
-}
-
-interface Slots {
+interface Queue {
   readonly granted: Set<Slot>
-  readonly waiting: Map<Slot, () => void>
+  readonly waiting: Set<Slot>
 }
 
-const slotsByClient = new WeakMap<Client, Slots>()
+const queuesByClient = new WeakMap<Client, Queue>()
 
-/** @param onGrant - Called later if the slot is not granted at once. */
-export function requestSlot(client: Client, onGrant: () => void): Slot {
-  const slots: Slots = slotsByClient.get(client) ?? { granted: new Set(), waiting: new Map() }
-  slotsByClient.set(client, slots)
-  const { granted, waiting } = slots
-  const slot: Slot = {
-    get isGranted() {
-      return granted.has(slot)
-    },
-    release() {
-      waiting.delete(slot)
-      const [next] = waiting
-      if (!granted.delete(slot) || !next) return
-      const [successor, notify] = next
-      waiting.delete(successor)
-      granted.add(successor)
-      notify()
-    },
+/** The permission to make an attempt, which its owner can ask for any number of times. */
+export class Slot {
+  /** Called when a slot that has had to wait is granted. */
+  onGrant = (): void => {}
+  readonly #queue: Queue
+  readonly #limit: number
+
+  constructor(client: Client) {
+    this.#queue = queuesByClient.get(client) ?? { granted: new Set(), waiting: new Set() }
+    this.#limit = client.limits.jobConcurrency
+    queuesByClient.set(client, this.#queue)
   }
-  if (granted.size < client.limits.jobConcurrency) granted.add(slot)
-  else waiting.set(slot, onGrant)
-  return slot
-}
 
-/** Calls `fn` with a slot, and frees that when it has settled. */
-export async function runInSlot<T>(client: Client, fn: () => Promise<T>): Promise<T> {
-  const { promise: grant, resolve } = Promise.withResolvers<void>()
-  const slot = requestSlot(client, resolve)
-  try {
-    if (!slot.isGranted) await grant
-    return await fn()
-  } finally {
-    slot.release()
+  /** Returns whether the slot is granted. If not, it is in the queue. */
+  request(): boolean {
+    const { granted, waiting } = this.#queue
+    if (granted.size < this.#limit) granted.add(this)
+    if (!granted.has(this)) waiting.add(this)
+    return granted.has(this)
+  }
+
+  /** Frees the slot, or leaves the queue. */
+  release(): void {
+    const { granted, waiting } = this.#queue
+    waiting.delete(this)
+    const [next] = waiting
+    if (!granted.delete(this) || !next) return
+    waiting.delete(next)
+    granted.add(next)
+    next.onGrant()
   }
 }

@@ -131,7 +131,7 @@ async function readStatus(
   return {
     name,
     schedule: toSafeString(latest.cron) + zoneSuffix,
-    nextAt: new Date(period.end),
+    nextAt: new Date(Math.max(period.end, history.removedUntil, pause ? 0 : history.skipsUntil)),
     dueAt: new Date(dueAt),
     isFailing: failures.some((failure) => !successes.some((success) => mends(success, failure))),
     isMissed: dueAt <= expectedAt && !isAttempted && !currentRun,
@@ -152,9 +152,8 @@ async function readStatus(
 function mends(success: AttemptRecord, failure: AttemptRecord): boolean {
   // A retry that fails after a late success was needless, unlike an attempt that serves a trigger.
   if (failure.scheduledAt === success.scheduledAt && !failure.triggerIds?.length) return true
-  // The rerun of an earlier night says nothing about tonight.
-  const isUnrelated =
-    success.isRerun && !failure.isRerun && success.scheduledAt < failure.scheduledAt
+  // The rerun of one night says nothing about another.
+  const isUnrelated = success.isRerun && success.scheduledAt !== failure.scheduledAt
   return !isUnrelated && Number(success.runId) > Number(failure.runId)
 }
 
@@ -166,12 +165,12 @@ function predictRetry(
   { success, period }: History,
   now: number,
 ): Pick<JobStatus, 'nextRetry' | 'hasGivenUp'> {
-  const { retryLimits, attempt, scheduledAt } = failure
+  const { retryLimits, attempt } = failure
   // Without limits, an external scheduler decides. An occurrence that has succeeded is not retried.
   if (typeof retryLimits?.maxAttempts !== 'number' || success) return NO_RETRY
   // The backoff after a crash starts when a replica notices it, which is now at the earliest.
   const at = failure.type === 'failed' ? failure.at : now
-  const retryAt = getRetryAt({ attempt, scheduledAt, at }, retryLimits, now)
+  const retryAt = getRetryAt({ ...failure, at }, retryLimits, now)
   if (!(retryAt >= 0 && retryAt < period.end)) return { nextRetry: undefined, hasGivenUp: true }
   const { maxAttempts } = retryLimits
   return {

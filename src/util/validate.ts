@@ -17,12 +17,19 @@ export function checkOptionsObject(options: unknown): asserts options is object 
     throw new ArgumentTypeError(
       `options are ${describeValue(options)}; pass an object, such as { wait: '10s' }`,
     )
-  // A promise and a signal have no keys of their own, so they would pass for empty options. The
-  // checks avoid `instanceof`, because either may come from another realm.
+  // A promise, a signal and a Date have no keys of their own, so they would pass for empty options. The
+  // checks avoid `instanceof`, because each may come from another realm.
   const { then, throwIfAborted } = options as Partial<PromiseLike<unknown> & AbortSignal>
   if (typeof then === 'function') throw new ArgumentTypeError('options are a promise; await it')
   if (typeof throwIfAborted === 'function')
     throw new ArgumentTypeError('options are an AbortSignal; pass an object, such as { signal }')
+  if (isDate(options))
+    throw new ArgumentTypeError('options are a Date; pass an object with a named option')
+}
+
+/** `instanceof` would fail for a Date from another realm, as in Jest. */
+export function isDate(value: unknown): value is Date {
+  return Object.prototype.toString.call(value) === '[object Date]'
 }
 
 export function isObject(value: unknown): value is object {

@@ -51,10 +51,10 @@ test('without --follow, the exit code is 1 exactly if a failure is reported', as
 
 test.each([
   ['2021-01-02T00:00Z', /--scheduled-at is .* nearest are 2021-01-01T.* and 2022-01-01T/],
-  ['2021-01-01T00:00', /use a time with its zone/],
-  ['2021-01-01', /use a time with its zone/],
-  ['2021-02-30T00:00Z', /use a time with its zone/],
-  ['yesterday', /use a time with its zone/],
+  ['2021-01-01T00:00', /use a valid time with its zone/],
+  ['2021-01-01', /use a valid time with its zone/],
+  ['2021-02-30T00:00Z', /use a valid time with its zone/],
+  ['yesterday', /use a valid time with its zone/],
 ])('--scheduled-at %s is refused', async (time, message) => {
   const { trigger } = await setUp()
   expect(await trigger('--scheduled-at', time)).toMatchObject({
@@ -93,4 +93,19 @@ test('--follow reports a crash that no replica has recorded', async () => {
   await untilPending('mine')
   await sandbox.sh('x', 'kill -9 $PPID', '--cron', '@yearly', '--ttl', '2').ended
   expect(await followed).toMatchObject({ code: 1, stdout: expect.stringContaining('crashed') })
+})
+
+test('--follow waits for a run whose job is removed meanwhile', async () => {
+  const { promise: removal, resolve } = Promise.withResolvers<void>()
+  const { locks, job, trigger, untilPending } = await setUp(() => removal)
+  const followed = trigger('--follow', '--reason', 'mine')
+  await untilPending('mine')
+  const running = job.run()
+  await expect.poll(async () => (await locks.admin.inspectJob('x'))?.pendingTrigger).toBeUndefined()
+  await locks.admin.removeJob('x')
+  // The command polls once a second.
+  await new Promise((done) => setTimeout(done, 2500))
+  resolve()
+  await running
+  expect(await followed).toMatchObject({ code: 0 })
 })

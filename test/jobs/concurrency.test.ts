@@ -96,3 +96,32 @@ test.each([0, -1, 1.5, '10', null])('jobConcurrency %j is refused', async (jobCo
   const { createProcess } = await createCluster()
   expect(() => createProcess({ jobConcurrency } as never)).toThrow(/^jobConcurrency is .*integer/)
 })
+
+test('a call of run that skips, or waits for another replica, takes no turn', async () => {
+  const { createProcess, until, time } = await createCluster()
+  const log: string[] = []
+  void defineJobs(createProcess(), ['shared'], log)[0]!.run()
+  await time.advance(1000)
+  const [shared, own] = defineJobs(createProcess({ jobConcurrency: 1 }), ['shared', 'own'], log)
+  const waiting = shared!.run({ wait: '1h' })
+  await time.advance(1000)
+  void own!.run()
+  await time.advance(1000)
+  expect([log, await own!.run()]).toMatchObject([['shared', 'own'], { status: 'running' }])
+  await until(1, '16:00')
+  expect(await waiting).toMatchObject({ status: 'done' })
+})
+
+test('stop ends a call of run that waits for its turn, even from the job that has the turn', async () => {
+  const { createProcess, time } = await createCluster()
+  const replica = createProcess({ jobConcurrency: 1 })
+  const log: string[] = []
+  const [queued] = defineJobs(replica, ['queued'], log)
+  const stopper = replica.locks.job('stopper', NIGHTLY, () =>
+    sleep(replica.runtime, MINUTE).then(queued!.stop),
+  )
+  const calls = [stopper, queued!].map((job) => trackOutcome(job.run()))
+  await time.advance(2 * MINUTE)
+  expect(calls).toMatchObject([{ value: { status: 'ran' } }, { error: { code: 'STOPPED' } }])
+  expect(log).toEqual([])
+})

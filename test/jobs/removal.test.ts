@@ -101,3 +101,13 @@ test('every replica can remove a job, which is then unknown to everything else',
   await until(12, '03:00')
   await expect(locks.admin.removeJob('report')).rejects.toMatchObject({ code: 'JOB_NOT_FOUND' })
 })
+
+test('the outcome of a run does not bring back a job that was removed during it', async () => {
+  const { deploy, until, locks, inspect } = await createCluster()
+  const { job } = deploy({
+    work: (_, replica): Promise<void> =>
+      job.stop().then(() => replica.locks.admin.removeJob('report')),
+  })
+  await until(4, '12:00')
+  expect([await inspect(), await Array.fromAsync(locks.admin.listJobs())]).toEqual([undefined, []])
+})

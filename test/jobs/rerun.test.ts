@@ -149,3 +149,51 @@ test('a hundred reruns can be pending, and each runs once', async () => {
   await until(1, '17:00')
   expect(starts).toHaveLength(100)
 })
+
+test('only the success of its own night mends a failed rerun, and that lasts', async () => {
+  const { deploy, until, time, locks, inspect } = await createCluster()
+  let isBroken = false
+  deploy({ work: () => isBroken && fail() })
+  await until(9, '12:00')
+  const states: unknown[] = []
+  for (const [index, day] of [3, 4, 3, 5, 6, 7, 8].entries()) {
+    isBroken = index === 0
+    await locks.admin.triggerJob('report', { scheduledAt: night(day) })
+    await time.advance(600_000)
+    states.push((await inspect())!.isFailing)
+  }
+  expect(states).toEqual([true, true, false, false, false, false, false])
+})
+
+test('the outcomes of a burst of reruns stay until a later run', async () => {
+  const { deploy, until, locks, inspect } = await createCluster()
+  deploy()
+  await until(9, '12:00')
+  for (let day = 1; day <= 7; day += 1)
+    await locks.admin.triggerJob('report', { scheduledAt: night(day) })
+  await until(9, '13:00')
+  expect((await inspect())!.attempts.filter(({ isTriggered }) => isTriggered)).toHaveLength(7)
+  await until(10, '12:00')
+  expect((await inspect())!.attempts.length).toBeLessThanOrEqual(4)
+})
+
+test('a rerun gets the time that it names, whether the zone changes before or after', async () => {
+  const { deploy, until, locks } = await createCluster()
+  const times: Date[] = []
+  const { job } = deploy()
+  await until(9, '12:00')
+  await job.stop()
+  await locks.admin.triggerJob('report', { scheduledAt: night(2) })
+  deploy({ work: ({ scheduledAt }) => times.push(scheduledAt), timeZone: 'America/New_York' })
+  await until(9, '13:00')
+  await locks.admin.triggerJob('report', { scheduledAt: night(3) })
+  await until(9, '14:00')
+  expect(times).toEqual([night(2), night(3)])
+})
+
+test('a Date in place of the options is refused', async () => {
+  const { locks } = await createCluster()
+  await expect(locks.admin.triggerJob('report', night(1) as never)).rejects.toThrow(
+    /pass an object/,
+  )
+})

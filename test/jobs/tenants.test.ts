@@ -13,7 +13,7 @@ const { code } = readCodeBlocks('docs/job-schedules.md').find((block) =>
 )!
 const recipe = runInThisContext(
   `(connect, bill, console) => { ${stripTypeScriptTypes(code.replace(/^import .*/, ''))}; return sync }`,
-) as (...dependencies: unknown[]) => (zones: Map<string, string>) => void
+) as (...dependencies: unknown[]) => (zones: Map<string, string>) => Promise<unknown>
 
 test('each tenant is billed once a night, while tenants come, move and go', async () => {
   const { createProcess, until, time, locks, warnings } = await createCluster()
@@ -26,14 +26,16 @@ test('each tenant is billed once a night, while tenants come, move and go', asyn
       ;(bills[id] ??= []).push(scheduledAt.toISOString().slice(8, 13))
       return sleep(process.runtime, MINUTE)
     }
-    return recipe(connect, bill, { error: (id: string) => invalid.add(id) })
+    return recipe(connect, bill, { error: ({ message }: Error) => invalid.add(message) })
   })
   /** The replicas notice a change 40 s after one another. */
   const publish = async (zones: Record<string, string>) => {
+    const calls: Promise<unknown>[] = []
     for (const sync of replicas) {
-      sync(new Map(Object.entries(zones)))
+      calls.push(sync(new Map(Object.entries(zones))))
       await time.advance(40_000)
     }
+    await Promise.all(calls)
   }
   const lasting = { stays: 'UTC', typo: 'UTC', east: 'UTC', west: 'UTC' }
   await publish({ ...lasting, leaves: 'UTC' })
@@ -55,7 +57,7 @@ test('each tenant is billed once a night, while tenants come, move and go', asyn
     ['east', 'joins', 'stays', 'typo', 'west'].map((id) => `nightly/${id}`),
   )
   expect([[...invalid], warnings.filter((each) => each.startsWith('HOLDFAST'))]).toEqual([
-    ['typo'],
+    [expect.stringContaining('Europe/Berln')],
     [],
   ])
 })

@@ -98,7 +98,7 @@ test('replicas that disagree on the zone run each night once, and take over from
 test.each(['removeJob', 'resumeJob'] as const)(
   'a night before %s stays skipped after a move west',
   async (operation) => {
-    const { deploy, until, starts, locks } = await createCluster()
+    const { deploy, until, starts, locks, inspect } = await createCluster()
     const { job } = deploy({ timeZone: EAST })
     await until(1, '16:00')
     await locks.admin.pauseJob('report')
@@ -106,6 +106,8 @@ test.each(['removeJob', 'resumeJob'] as const)(
     await job.stop()
     await locks.admin[operation]('report')
     deploy()
+    await until(2, '02:10')
+    expect(await inspect()).toMatchObject({ nextAt: new Date('2026-01-03T02:30Z') })
     await until(3, '12:00')
     expect(starts).toEqual(['03 02:30'])
   },
@@ -145,4 +147,15 @@ test('an occurrence keeps its local date in every zone, also around summer time'
       expect(getDate(moved, to)).toBe(getDate(start, from))
     }),
   )
+})
+
+test('startWithin counts from the time at which the first attempt was due', async () => {
+  const { deploy, until, starts } = await createCluster()
+  const options = { work: fail, start: { attempts: 2, startWithin: '30m' } } as const
+  const { job } = deploy(options)
+  await until(2, '02:30:30')
+  await job.stop()
+  deploy({ ...options, timeZone: EAST })
+  await until(2, '12:00')
+  expect(starts).toEqual(['02 02:30', '02 02:31 #2'])
 })

@@ -84,7 +84,7 @@ export const jobTrigger: CliCommand = defineCommand({
     'With --follow, wait for the outcome of the attempt. The exit code is 0 only after a success. It is 1 after a failure or a cancelled trigger, and 75 if --wait elapses first.',
     'Without --follow, if no replica starts it in time, the trigger stays pending for up to a week, and the exit code is still 0. The job then runs as soon as a replica starts, or holdfast run --cron is called for it. holdfast job pause cancels it.',
     'With --json, the output is the status of the job, as in holdfast show, plus the field started, which is the attempt that has started, or null, and the field outcome, which is succeeded, failed or null.',
-    'TIME is a past occurrence with its zone, such as 2027-01-05T02:00+01:00.',
+    'TIME is a past occurrence with its zone, such as 2027-01-05T02:00+01:00. A call of holdfast run --cron serves an earlier occurrence only if the latest one is done.',
     DURATION_HELP,
   ],
   options: {
@@ -220,14 +220,16 @@ function describeProgress(
   const text = `has started on ${describeOwner(started.owner)}: ${run}`
   if (stage === 'started') return { text, started, outcome: null }
   if (stage === 'succeeded') return { text: `${text}, and has succeeded`, started, outcome: stage }
-  const retry = job?.nextRetry ? `; next: ${describeNextStep(job, formatPlanned)}` : ''
+  const retry =
+    job?.nextRetry && !attempt.isRerun ? `; next: ${describeNextStep(job, formatPlanned)}` : ''
   const failure = `${text}, and has failed (${describeJobFailure({ error })})${retry}`
   return { text: failure, started, outcome: 'failed' }
 }
 
 function describeUnstartedTrigger(stage: 'pending' | 'gone', job: JobStatus | undefined): string {
-  if (stage === 'gone' || (job && !job.pendingTrigger))
-    return 'was triggered, and the trigger is no longer pending'
+  if (stage === 'gone')
+    return 'was triggered, and the trigger is no longer pending. Its outcome is unknown: a pause cancels a trigger, and a removal deletes its records'
+  if (job && !job.pendingTrigger) return 'was triggered, and the trigger is no longer pending'
   const cause =
     describeCurrentRun(job, 'has to end first') ||
     '. It stays pending until a replica or holdfast run --cron serves it'
