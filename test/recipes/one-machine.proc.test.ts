@@ -180,7 +180,7 @@ test('one dev server for several agents: the second one is told who has it', asy
     stderr: expect.stringContaining('held by') as string,
   })
   // As the recipe says, this ends a server that nobody needs any more.
-  expect((await host.sh('holdfast release port:3000 --request').ended).code).toBe(0)
+  expect((await host.sh('holdfast release port:3000 --url file: --request').ended).code).toBe(0)
   expect((await server.ended).stdout).toBe('serves --port 3000\n')
 })
 
