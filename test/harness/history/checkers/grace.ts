@@ -15,6 +15,8 @@ export interface GraceOptions {
   readonly graceMs?: number
   /** No fault affects a call that begins at this time or later. By default, there is no such time. */
   readonly timedFrom?: number
+  /** Whether the clients' clocks, which differ, decide when a retained request ends, as on etcd. */
+  readonly hasClientTimedRetention?: boolean
 }
 
 /** The fraction of a duration that remains after allowing for clock drift. */
@@ -50,7 +52,7 @@ export function grace(history: History, options: GraceOptions, cases: CaseCounte
 function findGracePeriod(
   history: History,
   hold: Hold,
-  { graceMs = 5000, timedFrom = Infinity }: GraceOptions,
+  { graceMs = 5000, timedFrom = Infinity, hasClientTimedRetention }: GraceOptions,
   cases: CaseCounter,
 ): HoldInterval | undefined {
   const { invoked, granted, lost, released, deadlines } = hold
@@ -59,12 +61,18 @@ function findGracePeriod(
   // A grant leaves at least half of the TTL.
   const mayExpireAt =
     invoked.at >= timedFrom ? Infinity : invoked.at + (granted.initialTtlMs ?? 0) / 2
+  const retained = hasClientTimedRetention
+    ? history.events.find(
+        (event) => event.kind === 'retained' && requestKey(event) === requestKey(granted),
+      )
+    : undefined
   const until =
     Math.min(
       from + graceMs * MIN_CLOCK_RATE,
       released?.at ?? Infinity,
       history.crashes.get(hold.process)?.at ?? Infinity,
       mayExpireAt,
+      retained?.at ?? Infinity,
     ) - SLACK_MS
   const isSkipped = cases.skips('grace', {
     expiry: mayExpireAt <= from,
