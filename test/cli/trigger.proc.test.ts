@@ -39,14 +39,21 @@ test('--follow exits with the outcome of the chosen occurrence', async () => {
   expect([code, JSON.parse(stdout).outcome, years]).toEqual([0, 'succeeded', [2020, 2021]])
 })
 
-test('without --follow, the exit code is 1 exactly if a failure is reported', async () => {
-  const { job, trigger } = await setUp(() => Promise.reject(new Error('no data')))
-  job.start()
-  // The command may look while the attempt is running.
-  const results = [await trigger('-w', '60'), await trigger('-w', '60'), await trigger('-w', '60')]
-  expect(results.map(({ code }) => code)).toEqual(
-    results.map(({ stdout }) => Number(stdout.includes('has failed'))),
+test('without --follow, a failure that is reported exits with 1', async () => {
+  const { sandbox, job, untilPending } = await setUp(() => Promise.reject(new Error('no data')))
+  const args = ['job', 'trigger', 'x', '--url', sandbox.url, '--wait', '10m', '--reason', 'mine']
+  const command = sandbox.start(args)
+  await command.waitForStderr(/waiting/)
+  await untilPending('mine')
+  // Otherwise, the command could look while the attempt is running, and report only its start.
+  process.kill(command.pid, 'SIGSTOP')
+  await expect(job.run().finally(() => process.kill(command.pid, 'SIGCONT'))).rejects.toThrow(
+    'no data',
   )
+  expect(await command.ended).toMatchObject({
+    code: 1,
+    stdout: expect.stringContaining('has failed'),
+  })
 })
 
 test.each([
