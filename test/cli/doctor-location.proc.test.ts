@@ -67,7 +67,7 @@ test.skipIf(DatabaseServer.isMissing(SINGLE_MONGODB))(
     const url = `mongodb://127.0.0.1:${server.port}`
     const location = `the collection "holdfast" in the database "test" of 127.0.0.1:${server.port};`
     await expectDoctorPrints(location, { HOLDFAST_URL: `${url}/test` })
-    expect(await diagnose(connect(new MongoClient(url)))).toContain(location)
+    expect(await diagnose(connect(new MongoClient(url), { prefix: '' }))).toContain(location)
   },
 )
 

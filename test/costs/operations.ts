@@ -119,12 +119,11 @@ export async function handOverPermit(testbed: Testbed, permits: number): Promise
 export async function runJob(testbed: Testbed, heldLocks: number): Promise<Counts> {
   await holdOtherLocks(testbed, heldLocks)
   const locks = testbed.connect()
-  const job = locks.job('report', { cron: '@yearly' }, () => {})
-  await job.run()
-  return testbed.measure(
-    async () => expect(await job.run()).toMatchObject({ status: 'ran' }),
-    () => locks.admin.removeJob('report'),
-  )
+  let count = 0
+  // A removal would leave a record, so each round has its own job.
+  const runNewJob = () => locks.job(`report${(count += 1)}`, { cron: '@yearly' }, () => {}).run()
+  await runNewJob()
+  return testbed.measure(async () => expect(await runNewJob()).toMatchObject({ status: 'ran' }))
 }
 
 /** Reads the first page of a listing of held locks. */

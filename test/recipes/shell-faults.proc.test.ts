@@ -24,7 +24,7 @@ describe.each([
   },
   {
     title: 'a coding agent',
-    line: /holdfast run .*/.exec(readRecipe('my-app/packages'))![0],
+    line: /holdfast run .*/.exec(readRecipe('my-app/packages'))![0].replace(' --url file:', ''),
     name: 'my-app/packages',
     kind: 'lock',
   },

@@ -5,8 +5,8 @@ import { simulate } from './simulate.ts'
 test('schedules violate no guarantee, although their faults cause lost updates without fencing', async ({
   signal,
 }) => {
-  expect(await simulate(signal, '--seeds', '101..150')).toMatch(
-    /50 schedules, .* no violation; the unguarded registers lost [1-9]/,
+  expect(await simulate(signal, '--seeds', '1..100')).toMatch(
+    /100 schedules, .* no violation; the unguarded registers lost [1-9]/,
   )
 })
 
