@@ -147,9 +147,10 @@ function findInEarlierZone(
 export async function removeJob(scope: LockClientDependencies, name: string): Promise<void> {
   const read = await readJob(scope, name, {})
   const { log, records } = read
-  if (isRemoved(records)) return
   const removal = records.findLast(({ type }) => type === 'removed')
   const job = await toKnownJob(read, findLatest(records) ?? removal)
+  // Another replica has removed the job. Nothing has happened since, not even an occurrence.
+  if (job.schedule?.history.removal && isRemoved(records)) return
   await append(job, { type: 'removed', dueAt: findDueAtAfterRemoval(job) })
   for (const record of records) await log.removeDurably(record)
   // A job that is still started then comes back at once, and can be operated again.

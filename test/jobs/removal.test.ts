@@ -97,8 +97,8 @@ test('every replica can remove a job, which is then unknown to everything else',
     code: 'JOB_NOT_FOUND',
     message: expect.not.stringContaining('did you mean'),
   })
-  // The record of the removal expires too.
-  await until(12, '03:00')
+  // The record of the last removal expires too.
+  await until(18, '03:00')
   await expect(locks.admin.removeJob('report')).rejects.toMatchObject({ code: 'JOB_NOT_FOUND' })
 })
 
