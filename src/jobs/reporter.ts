@@ -179,8 +179,11 @@ export class JobReporter {
   }
 }
 
-/** Whether an attempt ended after `time`. The record of a crash says only when it was noticed. */
+/**
+ * Whether an attempt was running at `time`. The record of a crash says only when it was noticed. An
+ * attempt in a zone further west may have started after the next occurrence of this one.
+ */
 function hasRunPast(outcome: AttemptRecord, time: number): boolean {
   const isCrash = outcome.type === 'failed' && outcome.error === undefined
-  return !isCrash && outcome.at > time
+  return !isCrash && outcome.startedAt < time && outcome.at > time
 }
