@@ -31,6 +31,7 @@ const SERVERS_BY_FAULT = {
   'pause-job': ALL,
   'resume-job': ALL,
   'trigger-job': ALL,
+  'remove-job': ALL,
   // A message was dropped, delayed or delivered again.
   partition: ALL,
   'lose-request': ALL,

@@ -87,6 +87,7 @@ async function runSeeds(library: Library): Promise<'passed' | 'violated' | 'inef
   const model = settings.models[0]!
   const { trace = false } = args
   let [grants, lostUpdates] = [0, 0]
+  let hasRegisters = false
   const rejections: unknown[] = []
   process.on('unhandledRejection', (error) => rejections.push(error))
   for (let seed = from; seed <= to; seed += 1) {
@@ -106,6 +107,7 @@ async function runSeeds(library: Library): Promise<'passed' | 'violated' | 'inef
       return 'violated'
     }
     if (rejections.length > 0) return 'violated'
+    hasRegisters ||= plan.processes.length > 0
     grants += outcome.grants
     lostUpdates += outcome.unguardedLostUpdates
   }
@@ -115,5 +117,6 @@ async function runSeeds(library: Library): Promise<'passed' | 'violated' | 'inef
       `the unguarded registers lost ${lostUpdates} updates`,
   )
   // A run that cannot fail proves nothing.
-  return lostUpdates > 0 || schedules < MIN_SCHEDULES_FOR_LOST_UPDATE ? 'passed' : 'ineffective'
+  const needsLostUpdate = hasRegisters && schedules >= MIN_SCHEDULES_FOR_LOST_UPDATE
+  return lostUpdates > 0 || !needsLostUpdate ? 'passed' : 'ineffective'
 }

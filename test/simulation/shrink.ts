@@ -31,7 +31,11 @@ export async function shrink(plan: Plan, library: Library): Promise<RunResult> {
 }
 
 function* generateSmallerPlans(plan: Plan): Generator<Plan> {
-  const { processes, faults, network, knobs = [] } = plan
+  const { processes, faults, network, knobs = [], daily } = plan
+  if (daily) {
+    for (const steps of without(daily.steps)) yield { ...plan, daily: { ...daily, steps } }
+    return
+  }
   if (processes.length > 1)
     for (const remaining of without(processes)) yield { ...plan, processes: remaining }
   for (const remaining of without(faults)) yield { ...plan, faults: remaining }
@@ -86,6 +90,7 @@ export function formatReport({ plan, events, traceLines, violations }: RunResult
     ...plan.processes.flatMap(({ name, maxInFlight, waiterSlotsPerName }) =>
       plan.hasLoad ? `  ${JSON.stringify({ name, maxInFlight, waiterSlotsPerName })}` : [],
     ),
+    ...(plan.daily ? [`  ${JSON.stringify({ ...plan.daily, steps: undefined })}`] : []),
     ...(plan.crowd ? [`  crowd: ${plan.crowd}`] : []),
     ...(plan.knobs ?? []).map(({ file, name, value }) => `  ${file}: ${name} = ${value}`),
     ...plan.faults.map((fault) => `  ${JSON.stringify(fault)}`),

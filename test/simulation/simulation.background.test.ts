@@ -1,4 +1,5 @@
 import { expect, test } from 'vitest'
+import { CaseCounter } from '../harness/history/exemptions.ts'
 import { brokenPoolsMutant } from './etcd/mutants.ts'
 import { generateEtcdPlan } from './etcd/plan.ts'
 import { loadLibrary, SOURCE_DIR } from './library.ts'
@@ -18,6 +19,7 @@ test.each([
   ['register', MODELS.register.generatePlan],
   ['etcd', MODELS.etcd.generatePlan],
   ['detached', MODELS.detached.generatePlan],
+  ['daily-jobs', MODELS['daily-jobs'].generatePlan],
   ['swarm-memory', MODELS['swarm-memory'].generatePlan],
   ['swarm-cas', MODELS['swarm-cas'].generatePlan],
   ['swarm-etcd', MODELS['swarm-etcd'].generatePlan],
@@ -121,6 +123,32 @@ test.each(['table', 'swarm-memory', 'swarm-cas', 'swarm-etcd'] as const)(
       const { violations } = await runSampled(MODELS[model].generatePlan(seed), library)
       expect(violations, `seed ${seed}`).toEqual([])
     }
+  },
+)
+
+test('daily-jobs: removals and changes of zone neither repeat nor skip a date', async () => {
+  const cases = new CaseCounter()
+  for (let seed = 1; seed <= 50; seed += 1) {
+    const outcome = await runPlan(MODELS['daily-jobs'].generatePlan(seed), library)
+    expect(outcome.violations, `seed ${seed}`).toEqual([])
+    for (const [key, count] of Object.entries(outcome.cases)) cases.count(key, count)
+  }
+  for (const check of ['job-repeat', 'job-removed', 'job-missed', 'job-retry', 'job-trigger'])
+    expect(cases.counts[check], check).toBeGreaterThan(10)
+})
+
+test.each(['swarm-memory', 'swarm-cas', 'swarm-etcd'] as const)(
+  '%s: no replica begins an occurrence from before a removal',
+  async (model) => {
+    let checkedCount = 0
+    for (let seed = 1; seed <= 200; seed += 1) {
+      const plan = MODELS[model].generatePlan(seed)
+      if (!plan.features?.includes('remove-job')) continue
+      const { violations, cases } = await runSampled(plan, library)
+      expect(violations, `seed ${seed}`).toEqual([])
+      checkedCount += (cases['job-removed'] ?? 0) - (cases['job-removed skipped job-clock'] ?? 0)
+    }
+    expect(checkedCount).toBeGreaterThan(10)
   },
 )
 

@@ -17,8 +17,8 @@ const FATAL_CHECKERS = {
   ],
   'a falling token': ['fenced-register', 'fencing-token-order'],
   'an unreported loss': ['loss-detection', 'silent-loss'],
-  'a double run': ['job-attempt', 'job-repeat'],
-  'a hang': ['dropped-command', 'hang', 'job-missed', 'lock-order'],
+  'a double run': ['job-attempt', 'job-removed', 'job-repeat'],
+  'a hang': ['dropped-command', 'hang', 'job-missed', 'job-retry', 'lock-order'],
   'a crash': ['crash', 'script-error', 'unhandled-rejection'],
   'an unknown problem': ['new-checker'],
 }

@@ -7,6 +7,7 @@ import type { Plan, ProcessPlan } from '../plan.ts'
 import { DRIFT } from '../plan.ts'
 import { Random } from '../random.ts'
 import { chooseFaultKinds, generateFaults } from './faults.ts'
+import { withRemovals } from './removals.ts'
 import type { Swarm, SwarmServer } from './swarm.ts'
 import { uses } from './swarm.ts'
 import {
@@ -79,7 +80,7 @@ export function generateSwarmPlan(server: SwarmServer, seed: number): Plan {
     processes,
     faults: features.has('calm') ? [] : generateFaults(swarm, server, processes),
   }
-  return server.adaptPlan?.(plan, swarm) ?? plan
+  return withRemovals(server.adaptPlan?.(plan, swarm) ?? plan, swarm.roundTripMs)
 }
 
 function createSwarm(server: SwarmServer, seed: number): Swarm {
