@@ -69,19 +69,11 @@ export class Testbed {
     return requests.at(-1)!
   }
 
-  /**
-   * Calls `operation` {@link ROUNDS} times, and returns the cost of one call.
-   *
-   * @param prepare - Runs before each call, and is not counted.
-   */
-  async measure(
-    operation: () => Promise<unknown>,
-    prepare?: () => Promise<unknown>,
-  ): Promise<Counts> {
+  /** Calls `operation` {@link ROUNDS} times, and returns the cost of one call. */
+  async measure(operation: () => Promise<unknown>): Promise<Counts> {
     const run = (): Promise<void> => operation().then(() => this.settle())
     const samples: Counts[] = []
     for (let round = 0; round < ROUNDS; round += 1) {
-      await prepare?.()
       await this.settle()
       if (round < WARM_UP_ROUNDS) await run()
       else samples.push(await countDuring(this.server.meter, run))
