@@ -103,7 +103,7 @@ const BUDGETS: readonly Row[] = [
     measure: operations.runJob,
     sizes: [10, 500],
     growth: 'constant',
-    redis: { scripts: 10, commands: 80 },
+    redis: { scripts: 10, commands: 79 },
     etcd: { requests: 27, commits: 12, kB: 8 },
     postgres: { statements: 12, pages: 145 },
   },
