@@ -28,7 +28,7 @@
 import type { HeldResult, ReleaseCommand, RenewResult, RequestRef } from '../../contract.ts'
 import type { LossReason } from '../../errors.ts'
 import { LeaseLostError, UnavailableError } from '../../errors.ts'
-import type { LeaseInstant } from '../../runtime/instant.ts'
+import type { LeaseInstant, TimeoutInstant } from '../../runtime/instant.ts'
 import { addMs, DISTANT_PAST, earliest, latest, msBetween, NEVER } from '../../runtime/instant.ts'
 import { getErrorMessage } from '../../util/error-info.ts'
 import { formatDuration } from '../../util/format.ts'
@@ -71,6 +71,7 @@ type LeaseConfig = Pick<
 /** The services that a held lock uses. */
 export interface HeldLockDeps {
   readonly clock: { now(): LeaseInstant }
+  readonly timing: { readonly timeouts: { now(): TimeoutInstant } }
   /** How long a holder may take to stop after `maxHold`. */
   readonly graceMs: number
   readonly renewer: Pick<
@@ -413,7 +414,7 @@ export class HeldLock implements Renewable {
   }
 
   #startGracePeriod(now: LeaseInstant): void {
-    const endsAt = addMs(now, this.#deps.graceMs)
+    const endsAt = addMs(this.#deps.timing.timeouts.now(), this.#deps.graceMs)
     this.#deps.renewer.remove(this.#renewal)
     this.#gracePeriod = new GracePeriod(this.#deps, {
       ref: this.ref,
@@ -423,7 +424,10 @@ export class HeldLock implements Renewable {
       validUntil: this.#validUntil,
       getValidityMs: (ttlMs) => this.#getValidityMs(ttlMs),
       getIntervalMs: (ttlMs) => this.#getIntervalMs(ttlMs),
-      onEnd: (isHeld) => this.#releaseFromGracePeriod(isHeld ? endsAt : this.#retainUntil),
+      onEnd: (isHeld) =>
+        isHeld
+          ? this.leaveGracePeriodToServer()
+          : this.#releaseFromGracePeriod(msBetween(this.#deps.clock.now(), this.#retainUntil)),
     })
     // The server may have granted less than the TTL.
     const intervalMs = Math.min(
@@ -435,13 +439,13 @@ export class HeldLock implements Renewable {
 
   /** Lets the server retain the lock for the rest of the grace period, if one is in progress. */
   leaveGracePeriodToServer(): void {
-    if (this.#gracePeriod) this.#releaseFromGracePeriod(this.#gracePeriod.endsAt)
+    const now = this.#deps.timing.timeouts.now()
+    if (this.#gracePeriod) this.#releaseFromGracePeriod(msBetween(now, this.#gracePeriod.endsAt))
   }
 
-  #releaseFromGracePeriod(retainUntil: LeaseInstant): void {
-    const now = this.#deps.clock.now()
+  #releaseFromGracePeriod(retainMs: number): void {
     this.#stopGracePeriod()
-    void this.#sendRelease(Math.max(0, msBetween(now, retainUntil)), now)
+    void this.#sendRelease(Math.max(0, retainMs), this.#deps.clock.now())
   }
 
   #stopGracePeriod(): void {

@@ -57,6 +57,14 @@ describe('the next holder', () => {
     await expectNextHolderAfter(world, nextMs)
   })
 
+  test("waits for grace although the holder's wall clock jumps ahead meanwhile", async () => {
+    const world = createWorld()
+    trackOutcome(world.locks.run('a', limit, stopAfter(world, Infinity)))
+    await world.time.advance(MAX_HOLD_MS + 100)
+    world.runtime.shiftWallClock(HOUR_MS)
+    await expectNextHolderAfter(world, 5000, { elapsedMs: MAX_HOLD_MS + 100 })
+  })
+
   type Run = (locks: Locks, work: Work) => Promise<unknown>
   type Acquire = (locks: Locks) => Promise<unknown>
   const acquireMutex: Acquire = (locks) => locks.acquire('a')
