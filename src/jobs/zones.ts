@@ -31,8 +31,16 @@ function isAtMostDaily(cron: string): boolean {
   return [first, calendar(first.end)].every(({ start, end }) => end - start >= DAY_MS)
 }
 
+/** Creating a format takes far longer than using it. */
+const formatsByZone = new Map<string, Intl.DateTimeFormat>()
+
 function getOffsetMs(timeZone: string, at: number): number {
-  const text = new Date(at).toLocaleString('en-US', { timeZone, timeZoneName: 'longOffset' })
+  const key = timeZone.toLowerCase()
+  const format =
+    formatsByZone.get(key) ??
+    new Intl.DateTimeFormat('en-US', { timeZone, timeZoneName: 'longOffset' })
+  formatsByZone.set(key, format)
+  const text = format.format(at)
   const offset = /GMT([+-]\d\d:\d\d)/.exec(text)?.[1] ?? 'Z'
   return -Date.parse(`1970-01-01T00:00${offset}`)
 }
