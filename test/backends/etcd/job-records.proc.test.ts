@@ -1,6 +1,7 @@
 /**
  * etcd has no clock, so a job detects clock skew from the TTL that a record has left. A record that
- * is being written or removed must not look a week old.
+ * is being written or removed must not look a week old. Each TTL costs a call, so a replica must not
+ * ask for it on every read.
  */
 import { EventEmitter, once } from 'node:events'
 import { expect, test, vi } from 'vitest'
@@ -63,4 +64,19 @@ test('a record that is removed while it is read causes no warning of clock skew'
   })
   expect(await reader.run()).toMatchObject({ status: 'done' })
   expect(reader.getSkewWarnings()).toEqual([])
+})
+
+test('a replica asks etcd only once for the TTL of each record', async () => {
+  const [runner, reader] = [createReplica('history'), createReplica('history')]
+  let callCount = 0
+  reader.before('LeaseTimeToLive', async () => (callCount += 1))
+  const running = runner.run()
+  await runner.started
+  runner.finish()
+  await running
+  await runner.close()
+  expect(await reader.run()).toMatchObject({ status: 'done' })
+  expect(callCount).toBe(1)
+  for (let read = 0; read < 3; read += 1) await reader.run()
+  expect(callCount).toBe(1)
 })

@@ -117,6 +117,11 @@ export class EtcdClient {
     )
   }
 
+  /** The Raft term of the latest reply, or 0 if it is unknown. Each new leader has another one. */
+  get raftTerm(): number {
+    return this.#leaderChangeMonitor.raftTerm
+  }
+
   /**
    * Makes a unary gRPC call.
    *

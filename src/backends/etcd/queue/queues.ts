@@ -25,6 +25,7 @@ import {
 } from './records.ts'
 import type { KeyRange, Message, MessageInit } from '../grpc/rpc.ts'
 import { SORT_TARGET, SORT_ORDER } from '../grpc/rpc.ts'
+import { TtlCache } from './ttl-cache.ts'
 
 const FORCE_RELEASED_TOMBSTONE_VALUE = 'force-released'
 /**
@@ -96,6 +97,7 @@ export class Queues {
   /** After a reconnect, all watched queues are read at once. Commands must not wait for that. */
   readonly #backgroundBatcher: TransactionBatcher
   readonly #leases: EtcdLeases
+  readonly #ttlCache: TtlCache
   /** The queue reads started in the current tick, for deduplication. */
   readonly #pendingReads = new Map<string, Promise<CountedQueue>>()
 
@@ -106,6 +108,7 @@ export class Queues {
     this.#readBatcher = new TransactionBatcher(client)
     this.#backgroundBatcher = new TransactionBatcher(client, 1)
     this.#leases = leases
+    this.#ttlCache = new TtlCache(client, leases)
   }
 
   /** Reads a lock's whole queue. */
@@ -341,7 +344,7 @@ export class Queues {
   /**
    * Builds the snapshot of a queue that was read.
    *
-   * @param remainingMs - The TTL of its requests, if known. Otherwise each costs a call.
+   * @param remainingMs - The TTL of its requests, if known. Otherwise each may cost a call.
    */
   async toQueueSnapshot(
     name: string,
@@ -349,6 +352,7 @@ export class Queues {
     maxWaiters: number,
     remainingMs?: number,
   ): Promise<QueueSnapshot | null> {
+    this.#ttlCache.update(name, requests)
     if (requests.length === 0) return null
     const holderCount = selectHolders(requests).length
     const shown = requests.slice(0, holderCount + maxWaiters)
@@ -357,7 +361,7 @@ export class Queues {
       (name.startsWith('election:') ? 1 : MAX_CAPACITY)
     const snapshots = await Promise.all(
       shown.map((stored, index) =>
-        this.#toSnapshot(stored, capacity, index < holderCount, remainingMs),
+        this.#toSnapshot(name, stored, capacity, index < holderCount, remainingMs),
       ),
     )
     const omittedCount = keyCount - shown.length
@@ -371,6 +375,7 @@ export class Queues {
   }
 
   async #toSnapshot(
+    name: string,
     stored: StoredRequest,
     capacity: number,
     isHolder: boolean,
@@ -384,7 +389,7 @@ export class Queues {
       ageMs: Math.max(0, now - (enqueuedAt ?? now)),
       remainingMs:
         retainedUntil === undefined
-          ? (remainingMs ?? (await this.#leases.readRemainingMs(stored)))
+          ? (remainingMs ?? (await this.#ttlCache.readRemainingMs(name, stored)))
           : retainedUntil - now,
       retained: retainedUntil !== undefined,
       // A promoted waiter only writes `heldAt` at its next renewal, so it may still be unset.
