@@ -13,8 +13,10 @@
  * - `recovery`: stalls after a crash or a failover. It must come first, and has its own `--help`.
  * - `growth`: overload, and the cost of many clients, waiters, permits and held locks. It must come
  *   first too, and has its own `--help`.
+ * - `jobs`: how late 1,000 jobs start that are due together. It must come first too, and has its own
+ *   `--help`.
  * - `pages`: measures nothing, and regenerates the documentation from service.json, contention.json,
- *   scale.json and growth.json in bench/results/.
+ *   scale.json, growth.json and jobs.json in bench/results/.
  *
  * The default is the first three, on every server, such as redis, etcd, postgres, mysql, mongodb and
  * file. The benchmark starts them itself, under TMPDIR. `npm run servers` installs them.
@@ -29,6 +31,8 @@ import { RedisServer } from '../test/harness/servers/redis.ts'
 import { installPackages } from '../tools/packages.mjs'
 import { runGrowth } from './growth/command.ts'
 import { writeGrowthPage } from './growth/page.ts'
+import { runJobs } from './jobs/command.ts'
+import { writeJobsPage } from './jobs/page.ts'
 import { RIVALS, measureContention } from './lib/contention.ts'
 import { formatContentionTable, writeContentionPage } from './lib/contention-page.ts'
 import { cpuOfServers } from './lib/cpu.ts'
@@ -63,6 +67,7 @@ if (process.argv[2] === 'recovery') {
   process.exit(await runRecovery(process.argv.slice(3)))
 }
 if (process.argv[2] === 'growth') process.exit(await runGrowth(process.argv.slice(3)))
+if (process.argv[2] === 'jobs') process.exit(await runJobs(process.argv.slice(3)))
 
 const { values: options, positionals } = parseScriptArgs(import.meta.url, {
   allowPositionals: true,
@@ -80,7 +85,7 @@ const known = [...BENCHMARKS, ...groups]
 const unknown = positionals.find((arg) => !known.includes(arg))
 if (unknown !== undefined)
   refuse(
-    `unknown benchmark ${unknown}; expected one of: ${known.join(', ')}, or recovery or growth as the first word`,
+    `unknown benchmark ${unknown}; expected one of: ${known.join(', ')}, or recovery, growth or jobs as the first word`,
   )
 if (!(Number(options.max) >= 1)) refuse(`--max is '${options.max}'; use a number of at least 1`)
 if (!/^[1-9]\d*$/.test(options.rounds ?? '1'))
@@ -215,6 +220,7 @@ if (benchmarks.includes('pages')) {
   writeContentionPage([])
   writeScalePage([])
   writeGrowthPage([])
+  writeJobsPage([])
 }
 if (benchmarks.includes('service') && hasGo)
   for (const group of selectedGroups.filter((each) => RIVALS[each]))

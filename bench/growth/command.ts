@@ -16,6 +16,7 @@
  */
 import { parseScriptArgs } from '../../test/harness/processes/parse-script-args.ts'
 import { installPackages } from '../../tools/packages.mjs'
+import { refuse, select } from '../lib/arguments.ts'
 import { hasGo } from '../lib/go.ts'
 import { isInstalled } from '../lib/servers.ts'
 import { measureCost } from './cost.ts'
@@ -73,15 +74,4 @@ export async function runGrowth(args: string[]): Promise<number> {
       exitCode = 1
     }
   return exitCode
-}
-
-/** Returns the choices that the command line names, or else all of them. */
-function select<T extends string>(choices: readonly T[], args: readonly string[]): readonly T[] {
-  const named = choices.filter((choice) => args.includes(choice))
-  return named.length > 0 ? named : choices
-}
-
-function refuse(message: string): number {
-  console.error(message)
-  return 64
 }

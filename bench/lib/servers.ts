@@ -35,6 +35,8 @@ export type Workers = readonly Worker[]
 
 /** The running servers of one group. */
 export interface Testbed {
+  /** Where the servers listen, for a benchmark that starts its own processes. */
+  readonly location: Location
   /**
    * Starts `count` workers for a contestant.
    *
@@ -103,6 +105,7 @@ export async function withServers<T>(
   }
   try {
     return await use({
+      location: { directory, ports: servers.map(({ port }) => port) },
       async start(name, count, latencyUs) {
         const hosts = latencyUs === undefined ? servers : await startProxies(latencyUs)
         const location = { directory, ports: hosts.map(({ port }) => port) }

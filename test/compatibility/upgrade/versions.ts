@@ -16,16 +16,14 @@ import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { fileURLToPath, pathToFileURL } from 'node:url'
 import { afterAll } from 'vitest'
+import { BASELINE_COMMIT, extractSource } from '../../harness/baseline.ts'
 import { applyPatches } from '../../simulation/mutant.ts'
 import type { Patch } from '../../simulation/mutant.ts'
-
-/** The first release. If a test fails beside it, change the code and never this commit. */
-const BASELINE_COMMIT = '106a8da6da881bcd58dcab61b14518c6bd3c5c3a'
 
 const root = fileURLToPath(new URL('../../..', import.meta.url))
 
 function git(...args: string[]): Buffer {
-  return execFileSync('git', args, { cwd: root, maxBuffer: 2 ** 28 })
+  return execFileSync('git', args, { cwd: root })
 }
 
 /** Returns the directory of the baseline, which no tag and no setting replaces. */
@@ -58,9 +56,8 @@ function findLastTag(): string | undefined {
 }
 
 function checkOut(commit: string): string {
-  const source = git('archive', commit, 'src')
   const folder = createVersionFolder()
-  execFileSync('tar', ['-x', '-C', folder], { input: source })
+  extractSource(commit, folder)
   return folder
 }
 

@@ -17,7 +17,7 @@ export default {
         'bin/*.cjs',
         'bench/*.ts',
         'bench/faults/worker.ts',
-        'bench/recovery/replica.ts',
+        'bench/{jobs,recovery}/replica.ts',
         'examples/*.ts',
         'examples/demo/deposit.ts',
         'examples/workers/*.ts',
