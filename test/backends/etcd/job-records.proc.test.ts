@@ -80,3 +80,15 @@ test('a replica asks etcd only once for the TTL of each record', async () => {
   for (let read = 0; read < 3; read += 1) await reader.run()
   expect(callCount).toBe(1)
 })
+
+test('a replica does not ask for the TTL of a record that it removes', async () => {
+  const runner = createReplica('discarded')
+  const running = runner.run()
+  await runner.started
+  let callCount = 0
+  runner.before('LeaseTimeToLive', async () => (callCount += 1))
+  runner.finish()
+  await running
+  await runner.close()
+  expect(callCount).toBe(0)
+})
