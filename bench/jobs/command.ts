@@ -76,6 +76,7 @@ export async function runJobs(args: string[]): Promise<number> {
       for (const scheduler of getSchedulers(server)) {
         console.error(`${scheduler} on ${server} (after ${Math.round(process.uptime())} s)`)
         const result = await measureJobs({ ...workload, server, scheduler, releaseFolder })
+        console.error(`  ${JSON.stringify(result)}`)
         if (scheduler === 'holdfast' && result.missed + result.repeated > 0) exitCode = 1
         measured.push(result)
       }

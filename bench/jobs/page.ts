@@ -18,6 +18,7 @@ const COLUMNS = [
   'missed',
   'repeated',
   'CPU time per run: replicas / server, ms',
+  'other load',
 ]
 
 /** Returns the table, and a sentence about the machine. */
@@ -30,10 +31,7 @@ export function formatJobsTable(results: readonly JobsResult[]): string {
     }),
   )
   const machines = [...new Set(results.map(({ machine }) => machine))].join(' and ')
-  const otherCpuPercent = Math.max(
-    ...results.flatMap(({ schedulers }) => schedulers.map((each) => each.otherCpuPercent)),
-  )
-  const note = `Measured with ${machines}, which the replicas and the server share. Other programs used up to ${otherCpuPercent}% of the CPU time.`
+  const note = `Measured with ${machines}, which the replicas and the server share. *Other load* is the share of the cores that unrelated programs used in the steady state. It delays the starts, so compare times only at a similar load.`
   return `${[formatHead(COLUMNS), ...rows].join('\n')}\n\n${note}`
 }
 
@@ -44,13 +42,14 @@ export function writeJobsPage(measured: readonly JobsResult[]): void {
 }
 
 function formatCells(result: SchedulerResult): string[] {
-  const { first, steady, missed, repeated, replicaCpuMs, serverCpuMs } = result
+  const { first, steady, missed, repeated, replicaCpuMs, serverCpuMs, otherCpuPercent } = result
   return [
     formatLateness(first),
     formatLateness(steady),
     missed.toLocaleString('en'),
     repeated.toLocaleString('en'),
     `${replicaCpuMs.toFixed(1)} / ${serverCpuMs.toFixed(1)}`,
+    `${otherCpuPercent}%`,
   ]
 }
 

@@ -1,7 +1,9 @@
 /** The checker of the jobs benchmark, and its published results. */
 import { expect, test } from 'vitest'
-import type { Start } from '../../bench/jobs/results.ts'
+import { formatJobsTable } from '../../bench/jobs/page.ts'
+import type { JobsResult, Start } from '../../bench/jobs/results.ts'
 import { summarizeStarts } from '../../bench/jobs/results.ts'
+import { readPage } from '../../tools/docs/pages.ts'
 
 const FIRST_DUE_AT = 1_000_000
 const WORKLOAD = { jobs: 2, periodSeconds: 20, occurrences: 5 }
@@ -46,3 +48,18 @@ test('a start is late by the time since its occurrence, even if it was queued la
   const queuedLater = complete.map((start) => ({ ...start, scheduledAt: start.scheduledAt + 9 }))
   expect(summarize(queuedLater)).toEqual(summarize(complete))
 })
+
+const published = JSON.parse(readPage('bench/results/jobs.json')) as JobsResult[]
+
+test('the table shows the published results', () => {
+  expect(readPage('docs/benchmarks.md')).toContain(formatJobsTable(published))
+})
+
+test.each(['redis', 'etcd', 'postgres'])(
+  'in the published run on %s, holdfast neither missed nor repeated a run',
+  (server) => {
+    const result = published.find(({ group }) => group === server)
+    expect(result).toMatchObject({ jobs: 1000, periodSeconds: 20, occurrences: 5 })
+    expect(result?.schedulers[0]).toMatchObject({ scheduler: 'holdfast', missed: 0, repeated: 0 })
+  },
+)
