@@ -5,7 +5,7 @@
  * The next holder would then wait for all of `grace`, even if the work had stopped at once.
  */
 import type { RenewResult, RequestRef } from '../../contract.ts'
-import type { LeaseInstant, TimeoutInstant } from '../../runtime/instant.ts'
+import type { LeaseInstant } from '../../runtime/instant.ts'
 import { addMs, earliest, latest, NEVER } from '../../runtime/instant.ts'
 import type { LeaseRenewer, Renewable, RenewalEntry } from './lease-renewer.ts'
 
@@ -17,8 +17,8 @@ interface GracePeriodDeps {
 interface GracePeriodOptions {
   readonly ref: Required<RequestRef>
   readonly ttlMs: number
-  /** When the grace period ends. A jump of the wall clock would shorten it on the lease clock. */
-  readonly endsAt: TimeoutInstant
+  /** When the grace period ends, on the monotonic clock. The lease clock jumps with the wall clock. */
+  readonly endsAt: number
   /** When the renewals end. The server retains the lock for the rest of the grace period. */
   readonly renewUntil: LeaseInstant
   /** The lock is safe without a renewal until this time. */
@@ -35,7 +35,7 @@ export class GracePeriod implements Renewable {
   readonly priority = 'renewal'
   readonly ref: Required<RequestRef>
   readonly ttlMs: number
-  readonly endsAt: TimeoutInstant
+  readonly endsAt: number
 
   readonly #deps: GracePeriodDeps
   readonly #options: GracePeriodOptions

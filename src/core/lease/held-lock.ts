@@ -28,7 +28,7 @@
 import type { HeldResult, ReleaseCommand, RenewResult, RequestRef } from '../../contract.ts'
 import type { LossReason } from '../../errors.ts'
 import { LeaseLostError, UnavailableError } from '../../errors.ts'
-import type { LeaseInstant, TimeoutInstant } from '../../runtime/instant.ts'
+import type { LeaseInstant } from '../../runtime/instant.ts'
 import { addMs, DISTANT_PAST, earliest, latest, msBetween, NEVER } from '../../runtime/instant.ts'
 import { getErrorMessage } from '../../util/error-info.ts'
 import { formatDuration } from '../../util/format.ts'
@@ -71,7 +71,7 @@ type LeaseConfig = Pick<
 /** The services that a held lock uses. */
 export interface HeldLockDeps {
   readonly clock: { now(): LeaseInstant }
-  readonly timing: { readonly timeouts: { now(): TimeoutInstant } }
+  readonly timing: { readonly runtime: { monotonicMs(): number } }
   /** How long a holder may take to stop after `maxHold`. */
   readonly graceMs: number
   readonly renewer: Pick<
@@ -414,7 +414,7 @@ export class HeldLock implements Renewable {
   }
 
   #startGracePeriod(now: LeaseInstant): void {
-    const endsAt = addMs(this.#deps.timing.timeouts.now(), this.#deps.graceMs)
+    const endsAt = this.#deps.timing.runtime.monotonicMs() + this.#deps.graceMs
     this.#deps.renewer.remove(this.#renewal)
     this.#gracePeriod = new GracePeriod(this.#deps, {
       ref: this.ref,
@@ -439,8 +439,8 @@ export class HeldLock implements Renewable {
 
   /** Lets the server retain the lock for the rest of the grace period, if one is in progress. */
   leaveGracePeriodToServer(): void {
-    const now = this.#deps.timing.timeouts.now()
-    if (this.#gracePeriod) this.#releaseFromGracePeriod(msBetween(now, this.#gracePeriod.endsAt))
+    const now = this.#deps.timing.runtime.monotonicMs()
+    if (this.#gracePeriod) this.#releaseFromGracePeriod(this.#gracePeriod.endsAt - now)
   }
 
   #releaseFromGracePeriod(retainMs: number): void {
