@@ -643,6 +643,19 @@ describe('operating and testing a job', () => {
     )
   })
 
+  const rerun = findRecipe('docs/job-operations.md', '--scheduled-at')
+  test('an earlier night runs again', async () => {
+    const [host] = createThreeHosts()
+    const nights: Date[] = []
+    const job = locks
+      .job('invoices', { cron: '0 2 * * *' }, ({ scheduledAt }) => nights.push(scheduledAt))
+      .start()
+    onTestFinished(job.stop)
+    await until(() => locks.admin.inspectJob('invoices').then(Boolean), 'the job')
+    expect(await host.sh(rerun, { HOLDFAST_URL: server.url }).ended).toMatchObject({ code: 0 })
+    expect(nights).toContainEqual(new Date('2026-01-05T02:00Z'))
+  })
+
   const unitTest = findRecipe('docs/scheduled-jobs.md', 'useFakeTimers')
   test('the unit test passes', async () => {
     const [host] = createThreeHosts()
