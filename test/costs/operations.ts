@@ -119,9 +119,13 @@ export async function handOverPermit(testbed: Testbed, permits: number): Promise
 export async function runJob(testbed: Testbed, heldLocks: number): Promise<Counts> {
   await holdOtherLocks(testbed, heldLocks)
   const locks = testbed.connect()
-  let count = 0
   // A removal would leave a record, so each round has its own job.
-  const runNewJob = () => locks.job(`report${(count += 1)}`, { cron: '@yearly' }, () => {}).run()
+  const names = Array.from({ length: 1 + ROUNDS }, (_, index) => `report${index}`)
+  // PostgreSQL cleans up at random when it meets a new name, so it meets them beforehand.
+  const { release } = bindCommands(testbed.crowd)
+  for (const queue of names.flatMap((name) => [`lock:${name}`, `job:${name}`]))
+    await release(await testbed.enqueue([queue]))
+  const runNewJob = () => locks.job(names.pop()!, { cron: '@yearly' }, () => {}).run()
   await runNewJob()
   return testbed.measure(async () => expect(await runNewJob()).toMatchObject({ status: 'ran' }))
 }
