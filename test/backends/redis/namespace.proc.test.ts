@@ -165,9 +165,8 @@ describe.each([
       expect(await connectLocks(corrected).tryAcquire(name)).toBeUndefined()
 
       await client.select(database)
-      await tryLock(locks)
-      await waitForReplies(client)
-      expect(await tryLock(locks)).toBe('granted')
+      // A refused connection is opened again only after a backoff.
+      await expect.poll(() => tryLock(locks)).toBe('granted')
     },
   )
 
