@@ -4,11 +4,19 @@
  */
 import { join } from 'node:path'
 import { pathToFileURL } from 'node:url'
+import { build } from 'rolldown'
 import { expect, test } from 'vitest'
 import { Host } from '../../harness/helpers/host.ts'
 import { checkOutLastRelease } from './versions.ts'
 
 const lastRelease = checkOutLastRelease()
+// The CLI runs from source, except for its watchdog, which it reads as a bundle.
+const supervisor = join(lastRelease, 'src/cli/supervisor')
+await build({
+  input: join(supervisor, 'watchdog.ts'),
+  platform: 'node',
+  output: { format: 'cjs', dir: supervisor },
+})
 
 /** A shell command line that holds `deploy` until the file `go` exists, or else exits with 75. */
 type CreateHolder = (host: Host) => string

@@ -72,7 +72,7 @@ export class Program {
   waitForStdout(text: string): Promise<void> {
     return until(
       () => this.stdout.includes(text),
-      `"${text}"; the output is: ${this.stdout}${this.stderr}`,
+      () => `"${text}"; the output is: ${this.stdout}${this.stderr}`,
     )
   }
 }
