@@ -113,7 +113,7 @@ describe.each(BACKEND_SERVERS.filter(([kind]) => /^(redis|etcd)$/.test(kind)))('
     await expect.poll(() => runs.length, { timeout: 120_000 }).toBe(2)
     runs[1]!.end('succeed')
     await expect.poll(inspect).toMatchObject({
-      lastSuccess: { attempt: 2, isTriggered: false },
+      lastSuccess: { attempt: 2, isTriggered: true },
       lastFailure: { attempt: 1, isTriggered: true, owner: { pid: crashed.pid } },
       pendingTrigger: undefined,
     })
@@ -137,7 +137,7 @@ describe.each(BACKEND_SERVERS.filter(([kind]) => /^(redis|etcd)$/.test(kind)))('
       .toMatchObject({ lastFailure: { attempt: 2 }, currentRun: undefined, nextRetry: undefined })
     expect(runs.map(({ isTriggered }) => isTriggered)).toEqual([true, true])
     await admin.resumeJob('backoff')
-    expect(await waitForRun(3)).toMatchObject({ attempt: 3, isTriggered: false })
+    expect(await waitForRun(3)).toMatchObject({ attempt: 3, isTriggered: true })
   })
 })
 
