@@ -4,7 +4,9 @@ import { ArgumentRangeError, ArgumentTypeError } from '../errors.ts'
 import type { Duration } from '../util/duration.ts'
 import { getErrorMessage } from '../util/error-info.ts'
 import { describeValue } from '../util/format.ts'
+import { DAY_MS } from '../util/time-units.ts'
 import { checkType, parseFiniteDuration } from '../util/validate.ts'
+import { getOffsetMs } from './utc-offset.ts'
 
 /** Enough to list every second and minute. Each record of a job stores the expression. */
 const MAX_CRON_LENGTH = 512
@@ -85,7 +87,35 @@ export function createCalendar({ cron, timeZone }: Schedule): Calendar {
     if (!next || !previous)
       throw new ArgumentRangeError(`cron ${describeValue(cron)} has no occurrence near that time`)
     period = { start: previous.getTime(), end: next.getTime() }
+    const skipped = findSkippedOccurrences({ cron, timeZone }, period)
+    period = {
+      start: skipped.findLast((each) => each <= at) ?? period.start,
+      end: skipped.find((each) => each > at) ?? period.end,
+    }
     return period
+  }
+}
+
+/**
+ * Returns the occurrences that croner has left out of a period. It moves a fixed time to the end of
+ * a skipped hour, unless that hour ends at midnight, as in Greenland.
+ */
+function findSkippedOccurrences({ cron, timeZone }: Schedule, { start, end }: Period): number[] {
+  const timeFields = cron.trim().split(/\s+/).slice(0, -3)
+  if (timeFields.length === 0 || /[*/]/.test(timeFields.join())) return []
+  const toLocal = (at: number): number => at + getOffsetMs(timeZone, at)
+  // In UTC, the expression yields the local times without any gap.
+  const localSchedule = parseCron(cron, 'UTC')
+  const skipped: number[] = []
+  for (;;) {
+    const at = skipped.at(-1) ?? start
+    const localTime = localSchedule.nextRun(new Date(toLocal(at)))?.getTime() ?? Infinity
+    if (localTime >= toLocal(end)) return skipped
+    const localMidnight = (Math.floor(localTime / DAY_MS) + 1) * DAY_MS
+    const midnight = localMidnight - getOffsetMs(timeZone, localMidnight + DAY_MS)
+    const isInGap = toLocal(midnight - 1) < localTime
+    if (!isInGap || midnight <= at || midnight >= end) return skipped
+    skipped.push(midnight)
   }
 }
 

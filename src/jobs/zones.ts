@@ -2,6 +2,7 @@
 import { DAY_MS } from '../util/time-units.ts'
 import type { Schedule } from './cron.ts'
 import { createCachedCalendar } from './cron.ts'
+import { getOffsetMs } from './utc-offset.ts'
 
 /**
  * Returns the time that an occurrence of `from` has in `to`, or `undefined` if it has none. A job
@@ -29,18 +30,4 @@ function isAtMostDaily(cron: string): boolean {
   const calendar = createCachedCalendar({ cron, timeZone: 'UTC' })
   const first = calendar(Date.UTC(2026, 0))
   return [first, calendar(first.end)].every(({ start, end }) => end - start >= DAY_MS)
-}
-
-/** Creating a format takes far longer than using it. */
-const formatsByZone = new Map<string, Intl.DateTimeFormat>()
-
-function getOffsetMs(timeZone: string, at: number): number {
-  const key = timeZone.toLowerCase()
-  const format =
-    formatsByZone.get(key) ??
-    new Intl.DateTimeFormat('en-US', { timeZone, timeZoneName: 'longOffset' })
-  formatsByZone.set(key, format)
-  const text = format.format(at)
-  const offset = /GMT([+-]\d\d:\d\d)/.exec(text)?.[1] ?? 'Z'
-  return -Date.parse(`1970-01-01T00:00${offset}`)
 }

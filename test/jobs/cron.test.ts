@@ -143,6 +143,20 @@ test.for<[cron: string, timeZone: string, at: string, start: string, end: string
   ['@daily', 'America/Havana', '2026-11-01T05:30Z', '2026-11-01T04:00Z', '2026-11-02T05:00Z'],
   // The clocks go back from 00:01 to 23:01 of the previous day.
   ['@daily', 'America/St_Johns', '2010-11-07T03:00Z', '2010-11-07T02:30Z', '2010-11-08T03:30Z'],
+  // The clocks go forward from 23:00 to midnight, which is 01:00 UTC.
+  ['30 23 * * *', 'America/Nuuk', '2026-03-29T00:59Z', '2026-03-28T01:30Z', '2026-03-29T01:00Z'],
+  ['30 23 * * *', 'America/Nuuk', '2026-03-29T01:00Z', '2026-03-29T01:00Z', '2026-03-30T00:30Z'],
+  [
+    '0,30 22,23 * * *',
+    'America/Nuuk',
+    '2026-03-29T01:00Z',
+    '2026-03-29T01:00Z',
+    '2026-03-29T23:00Z',
+  ],
+  ['30 23 * 3 6L', 'America/Nuuk', '2026-06-01T00:00Z', '2026-03-29T01:00Z', '2027-03-28T01:00Z'],
+  ['30 * * * *', 'America/Nuuk', '2026-03-29T01:00Z', '2026-03-29T00:30Z', '2026-03-29T01:30Z'],
+  // The clocks go forward from midnight to 01:00.
+  ['0 0 * * *', 'America/Santiago', '2026-09-06T03:30Z', '2026-09-05T04:00Z', '2026-09-06T04:00Z'],
   // The next day is skipped.
   ['@daily', 'Pacific/Apia', '2011-12-29T12:00Z', '2011-12-29T10:00Z', '2011-12-30T10:00Z'],
 ])('the period of %s in %s at %s', ([cron, timeZone, at, start, end]) => {

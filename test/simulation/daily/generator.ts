@@ -58,10 +58,8 @@ export function generateDailyPlan(seed: number): Plan {
   // Clocks change between 23:00 and 04:00.
   const quarterHours = random.chance(0.7) ? random.integer(92, 111) % 96 : random.integer(0, 95)
   const timeOfDayMs = quarterHours * QUARTER_HOUR_MS
-  // croner 11.1 skips an occurrence in a gap that ends at midnight, as Greenland has one in March.
-  const isSkippedByCroner = zones.includes('America/Nuuk') && timeOfDayMs >= 23 * HOUR_MS
   const schedule = {
-    timeOfDayMs: isSkippedByCroner ? timeOfDayMs - HOUR_MS : timeOfDayMs,
+    timeOfDayMs,
     weekdays: random.chance(0.8) ? EVERY_DAY : [0, ...random.subset(EVERY_DAY.slice(1), 0.5)],
   }
   const calendar = new LocalCalendar(schedule)
