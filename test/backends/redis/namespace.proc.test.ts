@@ -11,6 +11,7 @@ import { sendCommand, startSingleNodeCluster } from '../../harness/servers/redis
 import { RedisServer } from '../../harness/servers/redis.ts'
 import { redisGuard } from '../../../src/fencing/index.ts'
 import type { Locks, Target } from '../../../src/index.ts'
+import { realRuntime } from '../../../src/runtime/runtime.ts'
 import { closeAfterFile, closeAfterTest } from '../../harness/helpers/cleanup.ts'
 import { expectEverythingWorks, expectSeparateNamespaces } from '../expect-namespaces.ts'
 
@@ -138,6 +139,12 @@ describe.each([
   /** Waits until the replies to all earlier commands have been handled. */
   const waitForReplies = (client: { ping(): Promise<unknown> }): Promise<unknown> =>
     client.ping().then(() => client.ping())
+  /** After a failed connection attempt, requests get its error for 50 ms. */
+  function skipReconnectBackoff(): void {
+    const readClock = realRuntime.monotonicMs.bind(realRuntime)
+    const clock = vi.spyOn(realRuntime, 'monotonicMs').mockImplementation(() => readClock() + 50)
+    onTestFinished(() => clock.mockRestore())
+  }
   const connectLocks = (client: Target): Locks => closeAfterTest(connect(client, LONG_TIMEOUT))
   const tryLock = (locks: Locks): Promise<string> =>
     locks.run(crypto.randomUUID(), () => 'granted').catch(String)
@@ -165,8 +172,12 @@ describe.each([
       expect(await connectLocks(corrected).tryAcquire(name)).toBeUndefined()
 
       await client.select(database)
-      // A refused connection is opened again only after a backoff.
-      await expect.poll(() => tryLock(locks)).toBe('granted')
+      // A check that was sent before select() must not answer for the next one.
+      await waitForReplies(client)
+      await tryLock(locks)
+      await waitForReplies(client)
+      skipReconnectBackoff()
+      expect(await tryLock(locks)).toBe('granted')
     },
   )
 
