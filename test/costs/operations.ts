@@ -121,7 +121,7 @@ export async function runJob(testbed: Testbed, heldLocks: number): Promise<Count
   const locks = testbed.connect()
   // A removal would leave a record, so each round has its own job.
   const names = Array.from({ length: 1 + ROUNDS }, (_, index) => `report${index}`)
-  // PostgreSQL cleans up at random when it meets a new name, so it meets them beforehand.
+  // Use each name once beforehand: on PostgreSQL, a new name starts a clean-up at random.
   const { release } = bindCommands(testbed.crowd)
   for (const queue of names.flatMap((name) => [`lock:${name}`, `job:${name}`]))
     await release(await testbed.enqueue([queue]))
