@@ -233,7 +233,7 @@ export default defineConfig([
     ...common,
     plugins: [
       opaqueBackend,
-      dts({ tsconfig: 'tsconfig.build.json', emitDtsOnly: true }),
+      dts({ tsconfig: 'tsconfig.build.json', dtsOnly: true }),
       structuralClasses,
     ],
     input,

@@ -6,9 +6,10 @@ var version = process.versions.node.split('.')
 var major = Number(version[0])
 var minor = Number(version[1])
 
+// `engines` requires Node 26. This refuses only the versions that lack a built-in of holdfast.
 if (major < 22 || (major === 22 && minor < 13)) {
   process.stderr.write(
-    'holdfast needs Node 22.13 or later; this is Node ' +
+    'holdfast needs Node 26 or later; this is Node ' +
       process.versions.node +
       '. Install a newer Node, or put it first on PATH.\n'
   )

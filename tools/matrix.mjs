@@ -214,8 +214,8 @@ const ROWS = [
     ],
   })),
   {
-    name: 'driver: mongodb 8',
-    mongodbDriver: 'mongodb@8',
+    name: 'driver: mongodb 7',
+    mongodbDriver: 'mongodb@7',
     files: ['test/conformance/mongodb', 'test/backends/mongodb'],
   },
   {

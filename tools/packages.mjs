@@ -3,8 +3,6 @@
  * test project that needs one calls this, so there is no manual step.
  *
  *   node tools/packages.mjs checks site
- *
- * This is JavaScript because tools/test.mjs also runs on Node.js versions that cannot strip types.
  */
 import { once } from 'node:events'
 import {

@@ -5,8 +5,6 @@
  *   npm run servers postgres-12    installs one server of `SERVERS`, and prints its path
  *
  *   POSTGRES=$(npm run -s servers postgres-12) npx vitest run test/backends/postgres
- *
- * This is JavaScript because tools/test.mjs also runs on Node.js versions that cannot strip types.
  */
 import { execFile, spawnSync } from 'node:child_process'
 import { existsSync, globSync, mkdirSync, rmSync, symlinkSync, writeFileSync } from 'node:fs'

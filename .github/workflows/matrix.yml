@@ -17,7 +17,7 @@ jobs:
           persist-credentials: false
       - uses: actions/setup-node@820762786026740c76f36085b0efc47a31fe5020 # v7.0.0
         with:
-          node-version: 24
+          node-version: 26
       - run: npm ci
       - id: list
         # Sets pipefail.
@@ -37,7 +37,7 @@ jobs:
     timeout-minutes: 120
     # As in test.yml.
     container:
-      image: node:24-bookworm
+      image: node:26-bookworm
       options: --init
     env:
       HOME: /root

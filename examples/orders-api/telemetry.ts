@@ -1,8 +1,8 @@
 /** Logs and traces. Both go to stdout as JSON lines, so the example needs no collector. */
 import { context, trace } from '@opentelemetry/api'
 import { AsyncLocalStorageContextManager } from '@opentelemetry/context-async-hooks'
-import type { SpanExporter } from '@opentelemetry/sdk-trace-base'
-import { BasicTracerProvider, BatchSpanProcessor } from '@opentelemetry/sdk-trace-base'
+import type { SpanExporter } from '@opentelemetry/sdk-trace'
+import { TracerProvider, BatchSpanProcessor } from '@opentelemetry/sdk-trace'
 import { pino } from 'pino'
 
 export const logger = pino({
@@ -23,8 +23,8 @@ const exporter: SpanExporter = {
   shutdown: async () => {},
 }
 
-export const tracerProvider = new BasicTracerProvider({
-  spanProcessors: [new BatchSpanProcessor(exporter)],
+export const tracerProvider = new TracerProvider({
+  spanProcessors: [new BatchSpanProcessor({ exporter })],
 })
 context.setGlobalContextManager(new AsyncLocalStorageContextManager().enable())
 trace.setGlobalTracerProvider(tracerProvider)

@@ -113,7 +113,10 @@ function isFileOnly(entryPoint: EntryPoint): boolean {
   return entryPoint.length === 1 && hasFileBackend(entryPoint)
 }
 
-/** An older Node.js would fail later, with a `TypeError` for a missing built-in. */
+/**
+ * `engines` requires Node.js 26. This refuses only the versions that would fail later, with a
+ * `TypeError` for a missing built-in.
+ */
 function checkNodeVersion(): void {
   // Other runtimes report a version of Node.js too. Node.js 20 has no `navigator`.
   if (!(globalThis.navigator?.userAgent ?? 'Node.js').startsWith('Node.js')) return
@@ -121,7 +124,7 @@ function checkNodeVersion(): void {
   if (major < 22 || (major === 22 && minor < 13))
     throw new BackendError(
       'INVALID_CONFIG',
-      `holdfast needs Node 22.13 or later; this is Node ${process.versions.node}. Install a newer Node.`,
+      `holdfast needs Node 26 or later; this is Node ${process.versions.node}. Install a newer Node.`,
     )
 }
 

@@ -40,16 +40,14 @@ export function redactTokens(text: string): string {
 function readMessage(error: unknown): string {
   if (error instanceof HoldfastError) return error.message
   const { status } = Object(error) as { status?: unknown }
-  return (
-    redactTokens(getErrorMessage(error))
-      // A cause may be an HTTP response, or a summary of one.
-      .replace(/^\[object \w+]$/, (tag) => (typeof status === 'number' ? `status ${status}` : tag))
-      .replaceAll(/(:\/\/[^\s:/]*:)\S{1,4096}@/g, '$1…@')
-      .replaceAll(/(password=)(?:'[^']*'|"[^"]*"|[^\s&;]+)/gi, '$1…')
-      // Redis and MongoDB echo a rejected command.
-      .replace(/(?:, with args beginning with:| to execute command \{).*/s, '')
-      .slice(0, MAX_MESSAGE_LENGTH)
-  )
+  return redactTokens(getErrorMessage(error))
+    // A cause may be an HTTP response, or a summary of one.
+    .replace(/^\[object \w+]$/, (tag) => (typeof status === 'number' ? `status ${status}` : tag))
+    .replaceAll(/(:\/\/[^\s:/]*:)\S{1,4096}@/g, '$1…@')
+    .replaceAll(/(password=)(?:'[^']*'|"[^"]*"|[^\s&;]+)/gi, '$1…')
+    // Redis and MongoDB echo a rejected command.
+    .replace(/(?:, with args beginning with:| to execute command \{).*/s, '')
+    .slice(0, MAX_MESSAGE_LENGTH)
 }
 
 /** Returns where an error was thrown, unless it is one of holdfast's, whose message says enough. */

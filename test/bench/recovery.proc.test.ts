@@ -3,7 +3,6 @@ import { execFile } from 'node:child_process'
 import { promisify } from 'node:util'
 import { expect, test } from 'vitest'
 import type { Row } from '../../bench/recovery/results.ts'
-import { STRIP_TYPES } from '../harness/helpers/strip-types.ts'
 
 interface Exit {
   readonly code?: number
@@ -12,7 +11,7 @@ interface Exit {
 }
 
 function runRecovery(args: string, env: NodeJS.ProcessEnv = {}): Promise<Exit> {
-  const line = ['--no-warnings', ...STRIP_TYPES, 'bench/main.ts', 'recovery', ...args.split(' ')]
+  const line = ['--no-warnings', 'bench/main.ts', 'recovery', ...args.split(' ')]
   const running = promisify(execFile)(process.execPath, line, { env: { ...process.env, ...env } })
   return running.catch((error: unknown) => error as Exit)
 }

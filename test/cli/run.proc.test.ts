@@ -381,7 +381,7 @@ test('an old Node gets one clear line', () => {
   const { status, stderr } = runWithNodeVersion('22.12.0')
   expect([status, String(stderr)]).toEqual([
     78,
-    expect.stringMatching(/^holdfast needs Node 22.13 .* is Node 22.12.0\./),
+    expect.stringMatching(/^holdfast needs Node 26 .* is Node 22.12.0\./),
   ])
   expect(String(runWithNodeVersion('22.13.0').stderr)).not.toContain('needs Node')
 })

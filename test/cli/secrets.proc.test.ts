@@ -1,6 +1,6 @@
 /** No error, no cause of an error and no output of the command line contains a password. */
 import { inspect } from 'node:util'
-import fc from 'fast-check'
+import * as fc from 'fast-check'
 import { expect, test } from 'vitest'
 import { connect } from '../harness/connect.ts'
 import { closeAfterTest } from '../harness/helpers/cleanup.ts'
@@ -82,7 +82,7 @@ async function getErrorOutput(target: string): Promise<string> {
 }
 
 test('connect() and what follows show no part of a password, whatever the URL is', async () => {
-  const property = fc.asyncProperty(url, password, async (formatUrl, secret) => {
+  const property = fc.property(url, password, async (formatUrl, secret) => {
     const text = await getErrorOutput(formatUrl(secret))
     expect(text).not.toBe('')
     expectNoSecret(text, secret)

@@ -5,7 +5,7 @@ import { beforeAll, describe, expect, test } from 'vitest'
 import { readPage } from '../../tools/docs/pages.ts'
 import { BACKEND_SERVERS } from '../harness/helpers/backend-servers.ts'
 import { closeAfterTest } from '../harness/helpers/cleanup.ts'
-import { IS_CLIENT_SUPPORTED, KubernetesServer } from '../harness/servers/kubernetes.ts'
+import { KubernetesServer } from '../harness/servers/kubernetes.ts'
 
 const PAGE = readPage('docs/process-effects.md')
 const LISTED = [...PAGE.matchAll(/`((?:globalThis|process)[.[].+?)`/g)].map(([, name]) => name)
@@ -121,7 +121,7 @@ describe.each(BACKEND_SERVERS)('%s', (backend, start) => {
   )
 })
 
-test.skipIf(KubernetesServer.isMissing() || !IS_CLIENT_SUPPORTED)(
+test.skipIf(KubernetesServer.isMissing())(
   'on Kubernetes, locks assign only the listed globals',
   async () => {
     const server = closeAfterTest(await KubernetesServer.start())

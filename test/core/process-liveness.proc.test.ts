@@ -15,14 +15,7 @@ const PRELUDE = `
  * Runs code in a child process, and returns its exit code and output. Kills a process that hangs.
  */
 async function runProgram(code: string): Promise<{ code: number | null; stdout: string }> {
-  // An older Node runs TypeScript only with the first flag.
-  const args = [
-    '--experimental-strip-types',
-    '--no-warnings',
-    '--input-type=module',
-    '-e',
-    PRELUDE + code,
-  ]
+  const args = ['--no-warnings', '--input-type=module', '-e', PRELUDE + code]
   const child = spawn(process.execPath, args, { stdio: ['ignore', 'pipe', 'inherit'] })
   let stdout = ''
   child.stdout.setEncoding('utf8').on('data', (text: string) => (stdout += text))

@@ -9,7 +9,6 @@ import type { HoldfastEvents } from '../../src/index.ts'
 import { BACKEND_SERVERS } from '../harness/helpers/backend-servers.ts'
 import { connect } from '../harness/connect.ts'
 import { closeAfterTest } from '../harness/helpers/cleanup.ts'
-import { STRIP_TYPES } from '../harness/helpers/strip-types.ts'
 import { TIMED_OUT } from '../harness/helpers/busy-errors.ts'
 
 const CHILD_PROGRAM = `import { connectWithTimeouts } from '${new URL('../../src/entries/connect.ts', import.meta.url).href}'
@@ -42,7 +41,6 @@ test.for(BACKEND_SERVERS)('%s: a waiter is told who holds the lock', async ([, s
     '-c',
     '"$0" "$@"; true',
     process.execPath,
-    ...STRIP_TYPES,
     '--input-type=module',
     '-e',
     CHILD_PROGRAM,

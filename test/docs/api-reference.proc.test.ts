@@ -8,7 +8,6 @@ import { join } from 'node:path'
 import { expect, onTestFinished, test } from 'vitest'
 import { readPage } from '../../tools/docs/pages.ts'
 import { installPackages } from '../../tools/packages.mjs'
-import { STRIP_TYPES } from '../harness/helpers/strip-types.ts'
 
 await installPackages('site', 'checks')
 
@@ -17,7 +16,7 @@ test('docs/api is up to date, and TypeDoc has no warning. If not, run: npm run g
   onTestFinished(() => rmSync(generated, { recursive: true, force: true }))
   const { status, stdout, stderr } = spawnSync(
     process.execPath,
-    [...STRIP_TYPES, 'site/reference/main.ts', generated],
+    ['site/reference/main.ts', generated],
     { encoding: 'utf8' },
   )
   expect(status, stdout + stderr).toBe(0)

@@ -149,7 +149,7 @@ test('connect rejects an old Node, but not another runtime that reports its vers
     return closeAfterTest(main.connect('memory:'))
   }
   for (const version of ['20.20.2', '22.12.0'])
-    expect(() => connectOn(version)).toThrow(`needs Node 22.13 or later; this is Node ${version}.`)
+    expect(() => connectOn(version)).toThrow(`needs Node 26 or later; this is Node ${version}.`)
   expect(() => connectOn('22.13.0')).not.toThrow()
   userAgent.mockReturnValue('Bun/1.2.0')
   expect(() => connectOn('22.6.0')).not.toThrow()

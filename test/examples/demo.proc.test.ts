@@ -8,7 +8,6 @@ import { join } from 'node:path'
 import { pathToFileURL } from 'node:url'
 import { type TestContext, expect, test } from 'vitest'
 import { connect } from '../harness/connect.ts'
-import { STRIP_TYPES } from '../harness/helpers/strip-types.ts'
 import { Etcd } from '../harness/servers/etcd.ts'
 import { RedisServer } from '../harness/servers/redis.ts'
 import { Program } from '../harness/helpers/host.ts'
@@ -21,7 +20,7 @@ function startDemo(
   env: NodeJS.ProcessEnv = {},
 ) {
   const directory = mkdtempSync(join(tmpdir(), 'holdfast-demo-test-'))
-  const args = [...STRIP_TYPES, '--disable-warning=ExperimentalWarning', ...flags]
+  const args = ['--disable-warning=ExperimentalWarning', ...flags]
   const child = spawn(process.execPath, [...args, 'examples/demo/main.ts'], {
     env: { TMPDIR: directory, HOLDFAST_URL: url, ...env },
     stdio: ['ignore', 'pipe', 'pipe'],

@@ -11,7 +11,6 @@ import { RedisServer } from '../harness/servers/redis.ts'
 import { Program } from '../harness/helpers/host.ts'
 import { type Reply, send } from '../recipes/helpers/load.ts'
 import { makeReportDue } from '../recipes/helpers/nightly-job.ts'
-import { STRIP_TYPES } from '../harness/helpers/strip-types.ts'
 
 const isPostgresMissing = DatabaseServer.isMissing(POSTGRES)
 
@@ -31,7 +30,7 @@ async function startReplica(script: string, env: NodeJS.ProcessEnv = {}): Promis
   const port = await freePort()
   const settings = { HOST: '127.0.0.1', PORT: String(port), SHUTDOWN_DELAY_MS: '0' }
   const program = new Program(
-    spawn(process.execPath, [...STRIP_TYPES, script], {
+    spawn(process.execPath, [script], {
       env: { ...process.env, ...settings, ...env },
     }),
   )

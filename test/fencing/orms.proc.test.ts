@@ -3,8 +3,7 @@
  * guard in a transaction.
  */
 import { execFileSync } from 'node:child_process'
-import { randomUUID } from 'node:crypto'
-import { mkdirSync, rmSync, symlinkSync, writeFileSync } from 'node:fs'
+import { mkdirSync, symlinkSync, writeFileSync } from 'node:fs'
 import { join, resolve } from 'node:path'
 import { pathToFileURL } from 'node:url'
 import { createPool } from 'mysql2/promise'
@@ -15,7 +14,6 @@ import { readCodeBlocks, readPage } from '../../tools/docs/pages.ts'
 import { DatabaseServer, POSTGRES, SECURED_MARIADB } from '../harness/servers/database.ts'
 import { closeAfterTest } from '../harness/helpers/cleanup.ts'
 import { IS_MATRIX } from '../harness/helpers/settings.ts'
-import { STRIP_TYPES } from '../harness/helpers/strip-types.ts'
 import type { PrismaProject } from './helpers/prisma.ts'
 import { createPrismaProject } from './helpers/prisma.ts'
 
@@ -156,19 +154,13 @@ function runWithOrm(
 }
 
 function runProgram(program: string, cwd: string): string {
-  // Node.js 22.13 lacks `--input-type=module-typescript`, so the program needs a file.
-  const file = join(cwd, `orm-${randomUUID()}.mts`)
-  writeFileSync(file, program)
-  try {
-    return execFileSync(process.execPath, [...STRIP_TYPES, '--no-warnings', file], {
-      cwd,
-      encoding: 'utf8',
-      stdio: 'pipe',
-      timeout: 120_000,
-    })
-  } finally {
-    rmSync(file)
-  }
+  const args = ['--no-warnings', '--input-type=module-typescript', '-e', program]
+  return execFileSync(process.execPath, args, {
+    cwd,
+    encoding: 'utf8',
+    stdio: 'pipe',
+    timeout: 120_000,
+  })
 }
 
 /** Returns the folder of a project with a generated client, in which the example has compiled. */

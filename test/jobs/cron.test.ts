@@ -1,4 +1,4 @@
-import fc from 'fast-check'
+import * as fc from 'fast-check'
 import { expect, test } from 'vitest'
 import { createCalendar, resolveSchedule } from '../../src/jobs/cron.ts'
 import { SEED } from '../harness/helpers/settings.ts'
@@ -51,7 +51,7 @@ test.for<[what: string, cron: string, timeZone: string, occurrences: string[]]>(
   expect(listOccurrences(cron, timeZone, from, occurrences.length)).toEqual(occurrences)
 })
 
-test('every instant around a clock change is in one period, whichever instant is asked for', () => {
+test('every instant around a clock change is in one period, whichever instant is asked for', async () => {
   const changes = [
     ['Europe/Berlin', '2026-03-29T01:00Z'],
     ['Europe/Berlin', '2026-10-25T01:00Z'],
@@ -87,7 +87,7 @@ test('every instant around a clock change is in one period, whichever instant is
       expect(getPeriod(period.end).start).toBe(period.end)
     },
   )
-  fc.assert(property, { seed: SEED, numRuns: 300 })
+  await fc.assert(property, { seed: SEED, numRuns: 300 })
 })
 
 test.for<[cron: unknown, message: string]>([

@@ -1,5 +1,5 @@
 /** The removal of an obsolete record can be lost, so a job must not depend on it. */
-import fc from 'fast-check'
+import * as fc from 'fast-check'
 import { expect, test } from 'vitest'
 import { createWorld } from '../harness/helpers/world.ts'
 import { bindCommands, interceptCommands } from '../harness/helpers/commands.ts'
@@ -71,7 +71,7 @@ async function observe(steps: readonly Step[], lossCounts: readonly number[]): P
 
 test('lost cleanups change neither the runs nor the status, and later ones shorten the log', () => {
   const successes = [SUCCESS, SUCCESS, SUCCESS, SUCCESS]
-  const property = fc.asyncProperty(
+  const property = fc.property(
     fc.array(step, { minLength: 4, maxLength: 14, size: 'max' }),
     fc.array(fc.constantFrom(0, 0, 1, 2, Infinity), { maxLength: 30, size: 'max' }),
     async (steps, lossCounts) => {

@@ -1,5 +1,5 @@
 /** Writes can be delayed and repeated, so a job's log must mean the same in every order. */
-import fc from 'fast-check'
+import * as fc from 'fast-check'
 import { expect, test } from 'vitest'
 import type { AttemptRecord, JobRecord } from '../../src/jobs/records.ts'
 import { parseRecords } from '../../src/jobs/records.ts'
@@ -30,8 +30,8 @@ const ATTEMPTS = [1, 2, 3].map((attempt) =>
 )
 const logs = fc.array(fc.constantFrom(...ATTEMPTS.flat()), { minLength: 1 })
 
-test('each attempt has the outcome with the highest rank, in any order of the records', () => {
-  fc.assert(
+test('each attempt has the outcome with the highest rank, in any order of the records', async () => {
+  await fc.assert(
     fc.property(logs, (log) => {
       const attempts = ATTEMPTS.flatMap(
         (records) => records.findLast((each) => log.includes(each)) ?? [],
@@ -43,8 +43,8 @@ test('each attempt has the outcome with the highest rank, in any order of the re
   )
 })
 
-test('the cleanup after a failure keeps the last success, in any order of the records', () => {
-  fc.assert(
+test('the cleanup after a failure keeps the last success, in any order of the records', async () => {
+  await fc.assert(
     fc.property(logs, (log) => {
       const obsolete = selectObsolete({ ...readLog(log), records: log }, createRecord(4, 'failed'))
       const kept = log.filter((record) => !obsolete.includes(record))

@@ -1,5 +1,5 @@
 /** With the same `cron`, the run for 02:30 on the 5th is one occurrence in any time zone. */
-import fc from 'fast-check'
+import * as fc from 'fast-check'
 import { expect, test } from 'vitest'
 import type { JobContext } from '../../src/index.ts'
 import { createCalendar } from '../../src/jobs/cron.ts'
@@ -133,14 +133,14 @@ test('a new cron applies from the change on', async () => {
   expect(starts).toEqual(['02 02:30', '02 03:00'])
 })
 
-test('an occurrence keeps its local date in every zone, also around summer time', () => {
+test('an occurrence keeps its local date in every zone, also around summer time', async () => {
   const zones = fc.constantFrom(...Intl.supportedValuesOf('timeZone'), 'UTC')
   const crons = fc.constantFrom('30 2 * * *', '0 0 * * *', '0 12 * * 0', '30 1 * * 1-5', '@monthly')
   const changes = ['03-08', '03-29', '04-05', '09-06', '10-25', '11-01', '12-31']
   const days = fc.constantFrom(...changes.map((day) => Date.parse(`2026-${day}T12:00Z`)))
   const getDate = (at: number | undefined, timeZone: string) =>
     new Date(at!).toLocaleDateString('en-CA', { timeZone })
-  fc.assert(
+  await fc.assert(
     fc.property(crons, zones, zones, days, (cron, from, to, day) => {
       const { start } = createCalendar({ cron, timeZone: from })(day)
       const moved = moveOccurrence(start, { cron, timeZone: from }, { cron, timeZone: to })

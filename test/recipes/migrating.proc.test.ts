@@ -55,7 +55,7 @@ async function createDeployment({ onTestFinished }: TestContext): Promise<Deploy
       import { serve } from '${SERVE_URL}'
       serve((command, argument) => commands[command](argument), () => false)`,
     )
-    const argv = [process.execPath, '--experimental-strip-types', file]
+    const argv = [process.execPath, file]
     const worker = new WorkerProcess({ name, argv }, () => {})
     onTestFinished(() => worker.kill())
     return worker

@@ -1,4 +1,4 @@
-import fc from 'fast-check'
+import * as fc from 'fast-check'
 import { expect, test } from 'vitest'
 import type { LeaseInstant } from '../../src/runtime/instant.ts'
 import { addMs, msBetween, toInstant } from '../../src/runtime/instant.ts'
@@ -13,13 +13,13 @@ function setUp(drift = 0) {
   return { time, runtime, clock, timers: new TimerQueue(runtime, clock), startedAt: clock.now() }
 }
 
-test('elapsed time never decreases, and is never less than that of the monotonic clock', () => {
+test('elapsed time never decreases, and is never less than that of the monotonic clock', async () => {
   const clockEvent = fc.oneof(
     fc.record({ kind: fc.constant('block' as const), ms: fc.nat(5000) }),
     fc.record({ kind: fc.constant('sleep' as const), ms: fc.nat(5000) }),
     fc.record({ kind: fc.constant('jump' as const), ms: fc.integer({ min: -1e7, max: 1e7 }) }),
   )
-  fc.assert(
+  await fc.assert(
     fc.property(fc.array(clockEvent), (clockEvents) => {
       const { time, runtime, clock } = setUp()
       const monotonicFrom = runtime.monotonicMs()

@@ -1,9 +1,8 @@
 import { execFile } from 'node:child_process'
 import { promisify } from 'node:util'
-import { STRIP_TYPES } from '../harness/helpers/strip-types.ts'
 
 /** The arguments with which Node.js runs `npm run simulate`. */
-export const SIMULATE_ARGS: readonly string[] = [...STRIP_TYPES, 'test/simulation/main.ts']
+export const SIMULATE_ARGS: readonly string[] = ['test/simulation/main.ts']
 
 /**
  * Runs `npm run simulate`, and returns its output.

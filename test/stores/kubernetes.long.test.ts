@@ -4,7 +4,6 @@ import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { inspect } from 'node:util'
 import { afterEach, expect, onTestFinished, test, vi } from 'vitest'
-import { IS_CLIENT_SUPPORTED } from '../harness/servers/kubernetes.ts'
 import * as kit from '../../src/entries/store.ts'
 import * as kubernetes from '../../src/stores/kubernetes/index.ts'
 import { createKubernetesStore } from '../../src/stores/kubernetes/store.ts'
@@ -57,7 +56,7 @@ test('without a URL, fails on first use', async () => {
   await expect(locks.acquire('a')).rejects.toMatchObject({ code: 'INVALID_CONFIG' })
 })
 
-test.skipIf(!IS_CLIENT_SUPPORTED).each([
+test.each([
   ['is missing', undefined, 'cannot be loaded'],
   ['is malformed', 'users: [{ token: SECRET', 'cannot be loaded'],
   ['has no context', 'clusters: []', 'select a context'],
@@ -72,7 +71,7 @@ test.skipIf(!IS_CLIENT_SUPPORTED).each([
   })
 })
 
-test.skipIf(!IS_CLIENT_SUPPORTED).each([
+test.each([
   ['the output of a plugin', '', { command: process.execPath, args: ['-p', '"SECRET"'] }, 'JSON'],
   ['the arguments of a plugin', '', { command: 'missing-plugin', args: ['SECRET'] }, 'ENOENT'],
   ["the password in the server's URL", 'me:SECRET@', undefined, 'ECONNREFUSED'],
@@ -89,7 +88,7 @@ test.skipIf(!IS_CLIENT_SUPPORTED).each([
 
 const isInPod = existsSync('/var/run/secrets/kubernetes.io')
 
-test.skipIf(!IS_CLIENT_SUPPORTED || process.platform === 'win32' || isInPod)(
+test.skipIf(process.platform === 'win32' || isInPod)(
   'outside a pod and without a kubeconfig, the error names both',
   async () => {
     vi.stubEnv('KUBECONFIG', undefined)

@@ -1,6 +1,6 @@
-import type { ReadableSpan } from '@opentelemetry/sdk-trace-base'
+import type { ReadableSpan } from '@opentelemetry/sdk-trace'
 import { SpanStatusCode } from '@opentelemetry/api'
-import { AlwaysOffSampler } from '@opentelemetry/sdk-trace-base'
+import { AlwaysOffSampler } from '@opentelemetry/sdk-trace'
 import { expect, onTestFinished, test, vi } from 'vitest'
 import { instrument } from '../../src/telemetry/otel.ts'
 import { MAX_CAPACITY } from '../../src/contract.ts'
@@ -17,7 +17,7 @@ const getLinkedIds = (span: ReadableSpan | undefined): string[] | undefined =>
 function describeSpans(spans: ReadableSpan[]): string[] {
   return spans.map(({ name, attributes, parentSpanContext }) => {
     const parent = spans.find((span) => getId(span) === parentSpanContext?.spanId)
-    return `${parent?.name ?? ''} > ${name} ${String(attributes['holdfast.lock.outcome'] ?? '')}`.trim()
+    return `${parent?.name ?? ''} > ${name} ${(attributes['holdfast.lock.outcome'] as string | undefined) ?? ''}`.trim()
   })
 }
 

@@ -13,12 +13,12 @@ import { recordSpans } from './spans.ts'
 const HOLDER = `
   import { once } from 'node:events'
   import { trace } from '@opentelemetry/api'
-  import { BasicTracerProvider } from '@opentelemetry/sdk-trace-base'
+  import { TracerProvider } from '@opentelemetry/sdk-trace'
   import { connect } from 'holdfast'
   import { instrument } from 'holdfast/otel'
 
   const onEnd = (span) => console.log(JSON.stringify({ name: span.name, ...span.spanContext() }))
-  trace.setGlobalTracerProvider(new BasicTracerProvider({ spanProcessors: [{ onStart() {}, onEnd }] }))
+  trace.setGlobalTracerProvider(new TracerProvider({ spanProcessors: [{ onStart() {}, onEnd }] }))
   instrument()
   const locks = connect(process.argv[1], { ttl: '5m' })
   await locks.run('order:42', () => once(process.stdin.resume(), 'end'))

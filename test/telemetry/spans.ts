@@ -1,8 +1,8 @@
 /** Registers the OpenTelemetry SDK, and collects the spans that have ended. */
 import { context, trace } from '@opentelemetry/api'
 import { AsyncLocalStorageContextManager } from '@opentelemetry/context-async-hooks'
-import type { ReadableSpan, Sampler } from '@opentelemetry/sdk-trace-base'
-import { BasicTracerProvider } from '@opentelemetry/sdk-trace-base'
+import type { ReadableSpan, Sampler } from '@opentelemetry/sdk-trace'
+import { TracerProvider } from '@opentelemetry/sdk-trace'
 import { onTestFinished } from 'vitest'
 import { instrument } from '../../src/telemetry/otel.ts'
 
@@ -24,7 +24,7 @@ export function startSdk(sampler?: Sampler): ReadableSpan[] {
   }
   context.setGlobalContextManager(new AsyncLocalStorageContextManager().enable())
   trace.setGlobalTracerProvider(
-    new BasicTracerProvider({ spanProcessors: [collector], ...(sampler && { sampler }) }),
+    new TracerProvider({ spanProcessors: [collector], ...(sampler && { sampler }) }),
   )
   onTestFinished(() => {
     trace.disable()

@@ -1,4 +1,4 @@
-import fc from 'fast-check'
+import * as fc from 'fast-check'
 import { expect, test } from 'vitest'
 import { parseDuration } from '../../src/util/duration.ts'
 import { describeValue as shown } from '../../src/util/format.ts'
@@ -27,13 +27,13 @@ test.each([
   expect(parse).toThrow(expect.objectContaining({ code: 'INVALID_ARGUMENT' }))
 })
 
-test('every number with a unit is read as that number times that unit', () => {
+test('every number with a unit is read as that number times that unit', async () => {
   const units = { ms: 1, s: 1000, m: 60_000, h: 3_600_000, d: 86_400_000 }
   const numbers = fc.oneof(
     fc.nat(),
     fc.tuple(fc.nat(9999), fc.nat(999)).map(([whole, fraction]) => Number(`${whole}.${fraction}`)),
   )
-  fc.assert(
+  await fc.assert(
     fc.property(
       numbers,
       fc.constantFrom(...(Object.keys(units) as (keyof typeof units)[])),
@@ -44,8 +44,8 @@ test('every number with a unit is read as that number times that unit', () => {
   )
 })
 
-test('any input yields a duration of 0 or more, or an error with a code', () => {
-  fc.assert(
+test('any input yields a duration of 0 or more, or an error with a code', async () => {
+  await fc.assert(
     fc.property(fc.anything(), (value) => {
       try {
         expect(parseDuration(value as string, 'ttl')).toBeGreaterThanOrEqual(0)

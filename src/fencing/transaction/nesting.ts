@@ -16,7 +16,7 @@ export interface TransactionScope {
   identify: (() => Promise<string>) | undefined
 }
 
-/** One instance for all guards, because each one slows down every promise on Node.js 22. */
+/** Shared by all guards, whose transactions can enclose each other. */
 const enclosingScopes = new AsyncLocalStorage<readonly TransactionScope[]>()
 
 /** Returns the transactions whose functions have led to this call, and are still running. */

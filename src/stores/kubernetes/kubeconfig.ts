@@ -113,8 +113,10 @@ async function load(context: string | undefined): Promise<KubeConfigLike> {
     config = new (await import('@kubernetes/client-node')).KubeConfig() as LoadableKubeConfig
   } catch (cause) {
     const reason = String(cause).split('\n')[0]
-    const advice = `Run npm install ${name}, and use Node.js 22.19 or later, which it needs`
-    throw configError(`${name} is missing or failed to load (${reason}). ${advice}`, cause)
+    throw configError(
+      `${name} is missing or failed to load (${reason}). Run npm install ${name}`,
+      cause,
+    )
   }
   try {
     config.loadFromDefault()

@@ -1,5 +1,5 @@
 /** The small components that the tables and the detail panel share. */
-import type { ComponentChildren, JSX } from 'preact'
+import type { ComponentChildren, HTMLAttributes, JSX } from 'preact'
 import type { Status } from '../../admin/statuses.ts'
 import { STATUSES } from '../../admin/statuses.ts'
 import { formatCount } from '../../util/format.ts'
@@ -13,7 +13,7 @@ export function formatWaiterCount({ waiterCount, mayHaveMoreWaiters }: WaiterCou
 export function Link({
   to,
   ...rest
-}: JSX.HTMLAttributes<HTMLAnchorElement> & { readonly to: PageQuery }): JSX.Element {
+}: Omit<HTMLAttributes<HTMLAnchorElement>, 'role'> & { readonly to: PageQuery }): JSX.Element {
   const follow = (event: MouseEvent): void => {
     if (event.ctrlKey || event.metaKey || event.shiftKey) return
     event.preventDefault()

@@ -1,4 +1,4 @@
-import fc from 'fast-check'
+import * as fc from 'fast-check'
 import { expect, test } from 'vitest'
 import type { BatchTransport } from '../../../src/backends/cas/batch.ts'
 import { MAX_BATCH_SIZE, RequestBatcher } from '../../../src/backends/cas/batch.ts'
@@ -150,7 +150,7 @@ test('a batch of commands returns and stores the same as those commands one by o
     maxLength: 5,
   })
   return fc.assert(
-    fc.asyncProperty(batches, async (drawn) => {
+    fc.property(batches, async (drawn) => {
       expect(await run(drawn, true)).toEqual(await run(drawn, false))
     }),
     { numRuns: 50 },

@@ -1,4 +1,4 @@
-import fc from 'fast-check'
+import * as fc from 'fast-check'
 import { expect, test } from 'vitest'
 import type { LockRequest, RequestRef, WaitingResult } from '../../../src/contract.ts'
 import { TOMBSTONE_TTL_MS } from '../../../src/contract.ts'
@@ -183,8 +183,8 @@ function runSteps(
   return table
 }
 
-test('the table has the same results and state as the naive model, for any sequence of commands', () => {
-  fc.assert(
+test('the table has the same results and state as the naive model, for any sequence of commands', async () => {
+  await fc.assert(
     fc.property(stepsArbitrary, (steps) => {
       const model = new Model()
       runSteps(steps, (table, now, result, step, fencingToken) => {
@@ -199,8 +199,8 @@ test('the table has the same results and state as the naive model, for any seque
   )
 })
 
-test('the table reports exactly the changes that the naive model shows', () => {
-  fc.assert(
+test('the table reports exactly the changes that the naive model shows', async () => {
+  await fc.assert(
     fc.property(stepsArbitrary, (steps) => {
       const model = new Model()
       runSteps(steps, (table, now, result, step, fencingToken) => {
@@ -267,8 +267,8 @@ test('the table reports exactly the changes that the naive model shows', () => {
   )
 })
 
-test('a table that was dumped and loaded behaves like the original', () => {
-  fc.assert(
+test('a table that was dumped and loaded behaves like the original', async () => {
+  await fc.assert(
     fc.property(stepsArbitrary, stepsArbitrary, (stepsBefore, stepsAfter) => {
       let nowMs = 0
       const table = runSteps(stepsBefore, (_, { monotonicMs }) => (nowMs = monotonicMs))

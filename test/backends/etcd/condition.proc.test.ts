@@ -1,5 +1,5 @@
 /** A user's etcd transactions, with the condition that a lease is still held. */
-import fc from 'fast-check'
+import * as fc from 'fast-check'
 import { expect, test } from 'vitest'
 import type { Lease, Locks, MultiLease } from '../../../src/index.ts'
 import { etcdConditions } from '../../../src/fencing/index.ts'
@@ -97,26 +97,23 @@ test('among leases of all kinds on several names, exactly the held ones can writ
     releasedIndex: fc.nat(2),
   })
   let run = 0
-  const property = fc.asyncProperty(
-    fc.array(step, { minLength: 6, maxLength: 6 }),
-    async (steps) => {
-      const prefix = `run ${(run += 1)}:`
-      const held: (Lease | MultiLease)[] = []
-      const conditions = new Map<Lease | MultiLease, ReturnType<typeof etcdConditions>>()
-      for (const { kind, names, releasedIndex } of steps) {
-        // The next request reuses the key of the released one.
-        await held.splice(releasedIndex, 1)[0]?.release()
-        const lease = await tryByKind[kind](names.map((name) => prefix + name))
-        if (!lease) continue
-        held.push(lease)
-        conditions.set(lease, etcdConditions(lease))
-        const keys = new Set(etcdConditions(lease).map(({ key }) => key))
-        expect(keys.size).toBe(kind === 'multi' ? names.length : 1)
-      }
-      for (const [lease, ofLease] of conditions)
-        for (const condition of ofLease)
-          expect(await write('1', condition)).toBe(held.includes(lease))
-    },
-  )
+  const property = fc.property(fc.array(step, { minLength: 6, maxLength: 6 }), async (steps) => {
+    const prefix = `run ${(run += 1)}:`
+    const held: (Lease | MultiLease)[] = []
+    const conditions = new Map<Lease | MultiLease, ReturnType<typeof etcdConditions>>()
+    for (const { kind, names, releasedIndex } of steps) {
+      // The next request reuses the key of the released one.
+      await held.splice(releasedIndex, 1)[0]?.release()
+      const lease = await tryByKind[kind](names.map((name) => prefix + name))
+      if (!lease) continue
+      held.push(lease)
+      conditions.set(lease, etcdConditions(lease))
+      const keys = new Set(etcdConditions(lease).map(({ key }) => key))
+      expect(keys.size).toBe(kind === 'multi' ? names.length : 1)
+    }
+    for (const [lease, ofLease] of conditions)
+      for (const condition of ofLease)
+        expect(await write('1', condition)).toBe(held.includes(lease))
+  })
   await fc.assert(property, { numRuns: 5 })
 })

@@ -1,7 +1,6 @@
 import { execFileSync } from 'node:child_process'
 import { resolve } from 'node:path'
 import { expect, test } from 'vitest'
-import { STRIP_TYPES } from '../../harness/helpers/strip-types.ts'
 
 test('the wall clocks of two processes of a machine differ by less than a millisecond', () => {
   const program = `
@@ -16,7 +15,7 @@ test('the wall clocks of two processes of a machine differ by less than a millis
     }
     // If the process stands still between the two readings, the wall clock seems too far ahead until the next millisecond.
     console.log(leads.reduce((least, lead) => Math.min(least, lead)))`
-  const args = [...STRIP_TYPES, '--no-warnings', '--input-type=module', '-e', program]
+  const args = ['--no-warnings', '--input-type=module', '-e', program]
   const [first, second] = [0, 1].map(() =>
     Number(execFileSync(process.execPath, args, { encoding: 'utf8' })),
   )

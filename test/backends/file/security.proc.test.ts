@@ -19,7 +19,7 @@ import { startWorker, startWorkers, createTempDirectory } from '../../harness/he
 const IS_ROOT = process.getuid?.() === 0
 
 const IMPORT = `import { file } from '${new URL('../../../src/backends/file/index.ts', import.meta.url).href}'`
-const NODE_ARGS = ['--no-warnings', '--experimental-strip-types', '--input-type=module', '-e']
+const NODE_ARGS = ['--no-warnings', '--input-type=module', '-e']
 
 test('the directory of a user comes from the account, whatever the environment says', () => {
   const program = `${IMPORT}; console.log(file().directory)`

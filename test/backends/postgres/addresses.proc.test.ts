@@ -196,13 +196,7 @@ describe.skipIf(isMissing)('a URL', () => {
         const connection = await connectToFirstWritableServer(place, events, new AbortController().signal, 5000, load)
         console.log(await connection.query('SELECT 1 AS one'))
         clearInterval(waiting)`
-      const args = [
-        '--experimental-strip-types',
-        '--no-warnings',
-        '--input-type=module',
-        '-e',
-        program,
-      ]
+      const args = ['--no-warnings', '--input-type=module', '-e', program]
       const { stdout } = await promisify(execFile)(process.execPath, args, { timeout: 60_000 })
       expect(stdout).toContain('one: 1')
     }

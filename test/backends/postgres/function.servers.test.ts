@@ -1,5 +1,5 @@
 /** Compares the functions in the database with the reference. */
-import fc from 'fast-check'
+import * as fc from 'fast-check'
 import pg from 'pg'
 import { afterAll, beforeAll, describe, expect, onTestFinished, test } from 'vitest'
 import { MAX_CAPACITY } from '../../../src/contract.ts'
@@ -137,14 +137,14 @@ describe('postgres', () => {
     const size = { minLength: 1, maxLength: 3 }
     await admin.query('BEGIN')
     onTestFinished(async () => void (await admin.query('ROLLBACK')))
-    const property = fc.asyncProperty(fc.array(fc.array(command, size), size), async (groups) => {
+    const property = fc.property(fc.array(fc.array(command, size), size), async (groups) => {
       const batch = groups.map((commands, index) => ({ name: `mixed ${index}`, commands }))
       await admin.query('SELECT holdfast.execute_1($1, false, 0)', [JSON.stringify(batch)])
       const { rows } = await admin.query('SHOW synchronous_commit')
       const isDurable = durableCommands.some((each) => groups.flat().includes(each))
       expect(rows).toEqual([{ synchronous_commit: isDurable ? 'on' : 'off' }])
     })
-    await fc.assert(property, { unbiased: true })
+    await fc.assert(property, { plugins: [fc.unbiased()] })
   })
 
   test('a batch keeps a stricter commit mode of its session', async () => {

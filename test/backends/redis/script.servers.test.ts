@@ -1,5 +1,5 @@
 /** Compares the script on a real server with the reference. */
-import fc from 'fast-check'
+import * as fc from 'fast-check'
 import { Redis } from 'ioredis'
 import assert from 'node:assert/strict'
 import { expect, onTestFinished, test } from 'vitest'
@@ -249,9 +249,9 @@ async function expectMatchesGeneralPath(examples: readonly Step[][]): Promise<vo
   expect(states[0]).toEqual(states[1])
 }
 
-test('the fast path of a handover matches the reference, and stores what the general path would', () => {
+test('the fast path of a handover matches the reference, and stores what the general path would', async () => {
   const sequences = fc.array(handoverStep, { minLength: 40, maxLength: 40 })
-  return expectMatchesGeneralPath(fc.sample(sequences, IS_QUICK ? 15 : 100))
+  await expectMatchesGeneralPath(await fc.sample(sequences, { numRuns: IS_QUICK ? 15 : 100 }))
 })
 
 test('so does a release with an early claim, and each call that resembles one', () => {
@@ -320,7 +320,7 @@ test.each([9, 10, 11, 37, 99, 100])(
     const commands = fc.array<QueueCommand>(fc.oneof({ weight: 9, arbitrary: renew }, release), {
       minLength: 4,
     })
-    const property = fc.asyncProperty(
+    const property = fc.property(
       fc.array(ttlMs, { minLength: requestCount, maxLength: requestCount }),
       fc.array(fc.record({ advanceMs: fc.nat(900), commands }), { minLength: 8, maxLength: 8 }),
       async (ttlsMs, steps) => {
@@ -350,7 +350,7 @@ test.each([9, 10, 11, 37, 99, 100])(
       const retryAfterMs = Math.min(result.retryAfterMs, claimTimeoutMs + 1)
       return { ...result, retryAfterMs, predecessor: undefined }
     }
-    await fc.assert(property, { numRuns: 6, unbiased: true })
+    await fc.assert(property, { numRuns: 6, plugins: [fc.unbiased()] })
   },
 )
 
@@ -362,7 +362,7 @@ test('with TTLs of hours to days, the keys outlive each request by its retention
     ttlMs: fc.integer({ min: 1, max: 72 }).map((hours) => hours * hourMs),
   })
   const steps = fc.array(step, { minLength: 2, maxLength: 6 })
-  const property = fc.asyncProperty(fc.constantFrom(1, 2), steps, async (capacity, drawn) => {
+  const property = fc.property(fc.constantFrom(1, 2), steps, async (capacity, drawn) => {
     await admin.flushall()
     const startedAt = Date.now()
     const neededMsByOwner = new Map<string, number>()
@@ -391,7 +391,7 @@ test('with TTLs of hours to days, the keys outlive each request by its retention
         )
     }
   })
-  await fc.assert(property, { numRuns: 60, unbiased: true })
+  await fc.assert(property, { numRuns: 60, plugins: [fc.unbiased()] })
 })
 
 testClockSkew(openSubject)

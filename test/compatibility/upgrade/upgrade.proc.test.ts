@@ -9,7 +9,7 @@ import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { fileURLToPath } from 'node:url'
 import { promisify } from 'node:util'
-import fc from 'fast-check'
+import * as fc from 'fast-check'
 import { Redis } from 'ioredis'
 import pg from 'pg'
 import { afterAll, beforeAll, describe, expect, onTestFinished, test } from 'vitest'
@@ -525,7 +525,7 @@ test.each(RELEASE_PAIRS)(
           (await load(root, 'backends/file/replica.ts')) as { Replica: typeof Replica },
       ),
     )
-    fc.assert(
+    await fc.assert(
       fc.property(lines, (log) => {
         const [olderResult, newerResult] = replicas.map((module) => {
           const replica = new module.Replica()

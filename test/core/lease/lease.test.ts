@@ -19,9 +19,7 @@ test('validity is measured from before the request was sent, minus the margin', 
   expect(lease.remainingMs).toBeCloseTo(30_000 - 3000 - 1000, 0)
   const withMargin = await time.runUntilSettled(locks.acquire('b', { ttl: '30s', margin: '10s' }))
   expect(withMargin.remainingMs).toBeCloseTo(30_000 - 10_000 - 1000, 0)
-  const short = await time.runUntilSettled(
-    locks.acquire('c', { ttl: 4000, margin: undefined as never }),
-  )
+  const short = await time.runUntilSettled(locks.acquire('c', { ttl: 4000, margin: undefined }))
   expect(short.remainingMs).toBeCloseTo(4000 - 400 - 1000, 0)
 })
 

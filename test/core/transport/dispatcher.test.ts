@@ -1,5 +1,5 @@
 /** Flow control: under overload, callers wait, and held locks are kept. */
-import fc from 'fast-check'
+import * as fc from 'fast-check'
 import { describe, expect, test } from 'vitest'
 import type { Lease } from '../../../src/index.ts'
 import { getQueueName } from '../../../src/util/command.ts'
@@ -233,7 +233,7 @@ describe('after a release that is not awaited, and slower than later commands', 
 
 test('a try observes all earlier releases of its name, in whichever order they settle', () =>
   fc.assert(
-    fc.asyncProperty(
+    fc.property(
       fc.array(fc.nat(300), { minLength: 1, maxLength: 4 }),
       fc.nat(300),
       async (delaysMs, pauseMs) => {

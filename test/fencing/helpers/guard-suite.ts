@@ -5,7 +5,7 @@
  * checker verifies that history.
  */
 import { setTimeout as sleep } from 'node:timers/promises'
-import fc from 'fast-check'
+import * as fc from 'fast-check'
 import { expect, test } from 'vitest'
 import type { Holder } from '../../../src/fencing/index.ts'
 import type { MultiLease } from '../../../src/index.ts'
@@ -47,7 +47,7 @@ export function testGuard(open: (name: string) => Promise<Register>, { runs = 40
       },
     )
     await fc.assert(
-      fc.asyncProperty(accessesArbitrary, async (sequence) => {
+      fc.property(accessesArbitrary, async (sequence) => {
         const history = await createHistory()
         const accepted: { fencingToken: number; mode: Mode }[] = []
         for (const { fencingToken, shared } of sequence) {
@@ -173,45 +173,42 @@ export function testSeveralNames(
 ): void {
   test('leases on several names follow the token rule, and a rejected one stores no token', () =>
     fc.assert(
-      fc.asyncProperty(
-        fc.array(leaseArbitrary, { minLength: 10, maxLength: 10 }),
-        async (drawn) => {
-          const prefix = `{several:${(registerCount += 1)}}`
-          // The tokens drift upwards, or nearly all later leases would be stale.
-          const leases = drawn.map((parts, index) =>
-            parts.map((part) => ({ ...part, fencingToken: part.fencingToken + index })),
+      fc.property(fc.array(leaseArbitrary, { minLength: 10, maxLength: 10 }), async (drawn) => {
+        const prefix = `{several:${(registerCount += 1)}}`
+        // The tokens drift upwards, or nearly all later leases would be stale.
+        const leases = drawn.map((parts, index) =>
+          parts.map((part) => ({ ...part, fencingToken: part.fencingToken + index })),
+        )
+        // The rejections of the smallest token reveal both stored tokens of each name.
+        const probes = NAMES.flatMap((name) =>
+          MODES.map((mode) => [{ name, mode, fencingToken: 1 }]),
+        )
+        const accepted: (typeof leases)[number] = []
+        for (const parts of [...leases, ...probes]) {
+          const firstStale = NAMES.flatMap((name) => parts.filter((part) => part.name === name))
+            .map(({ name, fencingToken, mode }) => {
+              const earlier = accepted.filter((part) => part.name === name)
+              return {
+                code: 'STALE_FENCING_TOKEN',
+                lockName: name,
+                fencingToken: BigInt(fencingToken),
+                latestToken: BigInt(getMinAcceptedToken(earlier, mode)),
+              }
+            })
+            .find(({ fencingToken, latestToken }) => fencingToken < latestToken)
+          const holders = parts.map((part) => ({
+            ...part,
+            prefix,
+            fencingToken: BigInt(part.fencingToken),
+          }))
+          const outcome = await access(toMultiLease(prefix, holders)).then(
+            () => ({ code: 'accepted' }),
+            (error: unknown) => error,
           )
-          // The rejections of the smallest token reveal both stored tokens of each name.
-          const probes = NAMES.flatMap((name) =>
-            MODES.map((mode) => [{ name, mode, fencingToken: 1 }]),
-          )
-          const accepted: (typeof leases)[number] = []
-          for (const parts of [...leases, ...probes]) {
-            const firstStale = NAMES.flatMap((name) => parts.filter((part) => part.name === name))
-              .map(({ name, fencingToken, mode }) => {
-                const earlier = accepted.filter((part) => part.name === name)
-                return {
-                  code: 'STALE_FENCING_TOKEN',
-                  lockName: name,
-                  fencingToken: BigInt(fencingToken),
-                  latestToken: BigInt(getMinAcceptedToken(earlier, mode)),
-                }
-              })
-              .find(({ fencingToken, latestToken }) => fencingToken < latestToken)
-            const holders = parts.map((part) => ({
-              ...part,
-              prefix,
-              fencingToken: BigInt(part.fencingToken),
-            }))
-            const outcome = await access(toMultiLease(prefix, holders)).then(
-              () => ({ code: 'accepted' }),
-              (error: unknown) => error,
-            )
-            expect(outcome).toMatchObject(firstStale ?? { code: 'accepted' })
-            if (!firstStale) accepted.push(...parts)
-          }
-        },
-      ),
+          expect(outcome).toMatchObject(firstStale ?? { code: 'accepted' })
+          if (!firstStale) accepted.push(...parts)
+        }
+      }),
       { numRuns: runs },
     ))
 }

@@ -101,8 +101,7 @@ export class CliSandbox {
       for (const command of this.#commands) command.kill('SIGKILL')
       // The watchdogs kill the child commands.
       await Promise.all(this.#commands.map((command) => command.exited))
-      // A nested command, or one in a terminal, may still be writing to the store. `maxRetries` does
-      // not help on Node 22, which lists a directory only once.
+      // A nested command, or one in a terminal, may still be writing to the store.
       await vi.waitFor(() => rmSync(this.dir, { recursive: true, force: true }), 30_000)
     })
   }

@@ -4,7 +4,7 @@
  */
 import { afterAll, beforeEach } from 'vitest'
 
-/** Node 22 reports `node:sqlite` as experimental. */
+/** Node reports `stripTypeScriptTypes` as experimental. */
 const EXPECTED_TYPES = new Set(['HoldfastWarning', 'ExperimentalWarning'])
 const MAX_SHOWN = 10
 

@@ -5,7 +5,7 @@
  * The sets of names, requests and durations are small, so that commands often interact.
  */
 import assert from 'node:assert/strict'
-import fc from 'fast-check'
+import * as fc from 'fast-check'
 import { describe, expect, onTestFinished, test } from 'vitest'
 import type {
   Backend,
@@ -163,7 +163,7 @@ export async function expectMatchesReference(
   { runs = 300, examples = [] }: { runs?: number; examples?: readonly Step[][] } = {},
 ): Promise<void> {
   let run = 0
-  const property = fc.asyncProperty(
+  const property = fc.property(
     fc.array(step, { minLength: 5, maxLength: 30, size: 'max' }),
     async (steps) => {
       const runner = new LockstepRunner(await open(), `run-${(run += 1)}`)

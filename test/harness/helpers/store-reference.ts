@@ -1,6 +1,6 @@
 /** Compares a compare-and-swap store with a map, for writes that differ in every field. */
 import assert from 'node:assert/strict'
-import fc from 'fast-check'
+import * as fc from 'fast-check'
 import type { PooledStore } from '../../../src/backends/cas/pooled-store.ts'
 import type { WriteRequest } from '../../../src/backends/cas/store.ts'
 
@@ -53,11 +53,11 @@ export async function expectStoreMatchesMap(
     minLength: nameCount,
     maxLength: nameCount,
   })
-  const property = fc.asyncProperty(fc.tuple(round, round, round), async (rounds) => {
+  const property = fc.property(fc.tuple(round, round, round), async (rounds) => {
     for (const send of [sendTogether, sendOneByOne]) await runRounds(subject, rounds, send)
   })
   // Shrinking would take minutes on a real server, and the difference names the document.
-  await fc.assert(property, { numRuns: runs, unbiased: true, endOnFailure: true })
+  await fc.assert(property, { numRuns: runs, plugins: [fc.unbiased()], endOnFailure: true })
 }
 
 async function runRounds(

@@ -13,7 +13,6 @@ import { onTestFinished } from 'vitest'
 import type { ConnectOptions } from '../../../src/index.ts'
 import { WorkerProcess } from '../../harness/processes/worker-process.ts'
 import type { WorkerSetup, WorkerContext } from './worker.ts'
-import { STRIP_TYPES } from './strip-types.ts'
 
 const ROOT = fileURLToPath(new URL('../../..', import.meta.url))
 
@@ -37,7 +36,6 @@ export class Worker extends WorkerProcess {
       ...commandPrefix,
       process.execPath,
       '--no-warnings',
-      ...STRIP_TYPES,
       ...nodeArgs,
       program,
       JSON.stringify(setup),

@@ -167,8 +167,8 @@ export class TcpProxy implements FaultProxy {
     }
     client.on('error', end).on('close', end).setNoDelay(true)
     server.on('error', end).on('close', end).setNoDelay(true)
-    client.on('data', (bytes) => this.#forward('up', connection, bytes))
-    server.on('data', (bytes) => this.#forward('down', connection, bytes))
+    client.on('data', (bytes: Buffer) => this.#forward('up', connection, bytes))
+    server.on('data', (bytes: Buffer) => this.#forward('down', connection, bytes))
   }
 
   #forward(direction: SingleDirection, connection: Connection, bytes: Buffer): void {

@@ -17,9 +17,6 @@ import { Etcd } from './etcd.ts'
 import { freePort } from './free-port.ts'
 
 const KUBE_APISERVER = findServer('KUBE_APISERVER')
-const [NODE_MAJOR = 0, NODE_MINOR = 0] = process.versions.node.split('.').map(Number)
-/** `@kubernetes/client-node` 2 depends on undici 8, which needs a newer Node.js than holdfast. */
-export const IS_CLIENT_SUPPORTED = NODE_MAJOR > 22 || NODE_MINOR >= 19
 const START_TIMEOUT_MS = 90_000
 const POLL_INTERVAL_MS = 50
 
@@ -88,9 +85,7 @@ export class KubernetesServer {
   static isMissing(): boolean {
     if (KUBE_APISERVER === undefined)
       console.warn('Skipping the tests that need kube-apiserver. To install it: npm run servers')
-    else if (!IS_CLIENT_SUPPORTED)
-      console.warn('Skipping the tests that need kube-apiserver: its client needs Node.js 22.19')
-    return KUBE_APISERVER === undefined || !IS_CLIENT_SUPPORTED
+    return KUBE_APISERVER === undefined
   }
 
   static async start(): Promise<KubernetesServer> {

@@ -106,7 +106,7 @@ export class Worker {
     command: A,
     ...args: Parameters<Commands[A]>
   ): Promise<ReturnType<Commands[A]>> {
-    return this.process.call(command, args[0]) as Promise<ReturnType<Commands[A]>>
+    return this.process.call<ReturnType<Commands[A]>>(command, args[0])
   }
 
   /**

@@ -5,7 +5,6 @@ import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { promisify } from 'node:util'
 import { expect, onTestFinished, test, vi } from 'vitest'
-import { STRIP_TYPES } from '../../harness/helpers/strip-types.ts'
 
 vi.setConfig({ testTimeout: 900_000 })
 
@@ -20,7 +19,7 @@ function verify(...args: string[]): Promise<Outcome> {
 }
 
 async function verifyWith(env: NodeJS.ProcessEnv, ...args: string[]): Promise<Outcome> {
-  const nodeArgs = ['--no-warnings', ...STRIP_TYPES, 'test/robustness/main.ts', ...args]
+  const nodeArgs = ['--no-warnings', 'test/robustness/main.ts', ...args]
   const running = promisify(execFile)(process.execPath, nodeArgs, { env })
   return running.catch((error: unknown) => error as Outcome)
 }

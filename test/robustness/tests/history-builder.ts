@@ -1,5 +1,5 @@
 /** Small histories for tests of the checkers. Each line adds events at given times. */
-import fc from 'fast-check'
+import * as fc from 'fast-check'
 import type { Event, History, Mode, EventData } from '../../harness/history/history.ts'
 import { buildHistory } from '../../harness/history/history.ts'
 

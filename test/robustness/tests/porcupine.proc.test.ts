@@ -1,5 +1,5 @@
 /** Porcupine, a checker by other authors, beside our own. */
-import fc from 'fast-check'
+import * as fc from 'fast-check'
 import { expect, test } from 'vitest'
 import { exclusion } from '../../harness/history/checkers/exclusion.ts'
 import type { History } from '../../harness/history/history.ts'
@@ -31,8 +31,8 @@ test.skipIf(!hasGo)('it accepts a lock, and rejects one with any injected violat
   expect(rejected(histories)).toEqual(bad.toSorted())
 })
 
-test.skipIf(!hasGo)('on thousands of small histories it agrees with our checker', () => {
-  const histories = fc.sample(spans, 3000).map((all, index) => {
+test.skipIf(!hasGo)('on thousands of small histories it agrees with our checker', async () => {
+  const histories = (await fc.sample(spans, { numRuns: 3000 })).map((all, index) => {
     const lasting = all
       .filter(({ from, until }) => from < until)
       .toSorted((a, b) => a.from - b.from)

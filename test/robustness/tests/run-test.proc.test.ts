@@ -25,7 +25,6 @@ import type { VerifyOptions } from '../fault-injection/verify.ts'
 import { toAnyEnvironment, verify } from '../fault-injection/verify.ts'
 import { exclusiveNames } from '../fault-injection/workloads.ts'
 import { expectValid } from './expect-valid.ts'
-import { STRIP_TYPES } from '../../harness/helpers/strip-types.ts'
 
 const WORKER = resolve('test/robustness/dist/worker.js')
 
@@ -45,7 +44,7 @@ const silent: VerifyOptions['reporter'] = {
 }
 
 function optionsFor(worker: string, faults: readonly string[], injections: number) {
-  const program = [process.execPath, '--no-warnings', ...STRIP_TYPES, worker]
+  const program = [process.execPath, '--no-warnings', worker]
   return {
     seed: 1,
     minutes: 0,

@@ -3,7 +3,6 @@ import { execFile } from 'node:child_process'
 import { promisify } from 'node:util'
 import { expect, test } from 'vitest'
 import type { SoakResult } from '../soak/result.ts'
-import { STRIP_TYPES } from '../../harness/helpers/strip-types.ts'
 
 interface Exit {
   readonly code?: number
@@ -13,13 +12,7 @@ interface Exit {
 
 /** @param nodeFlags - The client processes inherit them. */
 function runSoak(args: readonly string[], nodeFlags: readonly string[] = []): Promise<Exit> {
-  const line = [
-    '--no-warnings',
-    ...STRIP_TYPES,
-    ...nodeFlags,
-    'test/robustness/soak/main.ts',
-    ...args,
-  ]
+  const line = ['--no-warnings', ...nodeFlags, 'test/robustness/soak/main.ts', ...args]
   return promisify(execFile)(process.execPath, line).catch((error: unknown) => error as Exit)
 }
 

@@ -5,7 +5,6 @@ import { connect } from 'node:net'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { expect, onTestFinished, test } from 'vitest'
-import { STRIP_TYPES } from '../../harness/helpers/strip-types.ts'
 import type { EffectCounts } from '../fault-effects.ts'
 import { addEffects } from '../fault-effects.ts'
 import { loadLibrary, SOURCE_DIR } from '../library.ts'
@@ -91,7 +90,7 @@ test.for(['SIGINT', 'SIGKILL'] as const)(
       await getScriptHost()
       console.log('started')
       process.stdin.resume()`
-    const child = spawn(process.execPath, [...STRIP_TYPES, '--input-type=module', '-e', script], {
+    const child = spawn(process.execPath, ['--input-type=module', '-e', script], {
       env: { ...process.env, TMPDIR: directory },
       detached: true,
     })

@@ -1,6 +1,5 @@
 import type { ChildProcess } from 'node:child_process'
 import { fork } from 'node:child_process'
-import { STRIP_TYPES } from '../../harness/helpers/strip-types.ts'
 import type { CaseCounts } from '../../harness/history/exemptions.ts'
 import type { EffectCounts } from '../fault-effects.ts'
 import type { ModelName } from '../models.ts'
@@ -92,7 +91,7 @@ export class Runner {
     signal.throwIfAborted()
     const args = hasCoverage ? [sourceDir, '--coverage'] : [sourceDir]
     const child = fork(new URL('runner-process.ts', import.meta.url), args, {
-      execArgv: [...STRIP_TYPES],
+      execArgv: [],
       serialization: 'advanced',
       stdio: ['ignore', 'ignore', 'pipe', 'ipc'],
       // Node warns if more than ten runners listen to the same signal.

@@ -5,7 +5,7 @@ const linked = ['checks', 'coverage', 'integrations', 'site'].flatMap(listLinks)
 
 export default {
   ignoreBinaries: [
-    ...['bindfs', 'umount', 'mkfifo', 'java', 'wine', 'wineserver', 'go', 'make', 'cc'],
+    ...['bindfs', 'umount', 'wine', 'wineserver', 'cc'],
     ...['promtool', 'unshare', 'dpkg-query', 'dpkg-deb', 'apt-get', 'mvn'],
     ...['attw', 'knip', 'oxfmt', 'oxlint', 'publint', 'vitepress'],
   ],
@@ -29,7 +29,7 @@ export default {
         'test/robustness/{fault-injection,soak}/worker.ts',
       ],
       project: ['{src,test,bench,examples}/**/*.{ts,tsx}', 'bin/*.cjs'],
-      ignoreDependencies: ['cloudflare', new RegExp(`^(?:${linked.join('|')})$`)],
+      ignoreDependencies: [new RegExp(`^(?:${linked.join('|')})$`)],
     },
     site: {
       entry: ['*.paths.ts', 'playground/node.ts', 'reference/main.ts'],

@@ -103,7 +103,7 @@ export const openConnection: EtcdConnectionFactory = async (
   closing.addEventListener('abort', () => session.destroy())
   await new Promise<void>((resolve, reject) => {
     session.once('connect', (_, socket) => {
-      // Node 22.13 ends the streams before the session, so calls would fail without the reason.
+      // If the streams ended before the session, calls would fail without the reason.
       socket.once('close', () => session.destroy())
       if (!session.destroyed) session.setLocalWindowSize(RECEIVE_WINDOW_BYTES)
       // The kernel of a hung member, or a proxy in front of a lost one, still accepts connections.

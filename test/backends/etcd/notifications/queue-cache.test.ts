@@ -2,7 +2,7 @@
  * `QueueCache`, with watch events in every order that a server may send. It decides which requests
  * to notify.
  */
-import fc from 'fast-check'
+import * as fc from 'fast-check'
 import { describe, expect, test, vi } from 'vitest'
 import type { NotifiedRequest } from '../../../../src/backends/etcd/notifications/queue-cache.ts'
 import { QueueCache } from '../../../../src/backends/etcd/notifications/queue-cache.ts'
@@ -279,7 +279,7 @@ describe('with several revisions in a response, and several events in a revision
 
   test("the cache has the server's queue, and wakes exactly the requests that have changed", () =>
     fc.assert(
-      fc.asyncProperty(scenario, async ({ responses, readIndex, responsesBeforeRead }) => {
+      fc.property(scenario, async ({ responses, readIndex, responsesBeforeRead }) => {
         const history = commit(responses.flat())
         let replyToRead!: (queue: EtcdQueue) => void
         const watch = vi.fn<Watches['watch']>(() => () => {})

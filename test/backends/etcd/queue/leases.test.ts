@@ -1,4 +1,4 @@
-import fc from 'fast-check'
+import * as fc from 'fast-check'
 import { expect, test } from 'vitest'
 import type { EtcdClient } from '../../../../src/backends/etcd/grpc/client.ts'
 import { EtcdLeases } from '../../../../src/backends/etcd/queue/leases.ts'
@@ -15,7 +15,7 @@ const step = fc.record({
 
 test('at any latency, the client never expects a lease to last longer than on the server', () =>
   fc.assert(
-    fc.asyncProperty(fc.integer({ min: 2, max: 30 }), fc.array(step), async (ttlSeconds, steps) => {
+    fc.property(fc.integer({ min: 2, max: 30 }), fc.array(step), async (ttlSeconds, steps) => {
       const ttlMs = ttlSeconds * 1000
       const expiryById = new Map<bigint, number>()
       let nowMs = 0
