@@ -35,6 +35,7 @@ import {
   hasGrpcStatus,
   isAuthTokenRejected,
   isLeaderMissing,
+  toEtcdBackendError,
 } from './errors.ts'
 import { LeaderChangeMonitor } from './leader-change-monitor.ts'
 import { LoginMonitor } from './login-monitor.ts'
@@ -293,7 +294,8 @@ export class EtcdClient {
   ): Promise<Connection> {
     const connect = async (ip: string, signal: AbortSignal): Promise<Connection> => {
       const handleClose = (error: Error): void => {
-        if (!signal.aborted) onLost(new BackendError('UNAVAILABLE', `etcd: ${error.message}`))
+        // TLS 1.3 rejects a client certificate only after the connection has opened.
+        if (!signal.aborted) onLost(toEtcdBackendError(error))
       }
       endpoint.markTried(ip)
       const tlsOptions = this.#readTlsOptions()
