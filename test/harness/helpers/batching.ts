@@ -1,7 +1,8 @@
 /** The tests that every built-in compare-and-swap store must pass with its batches. */
-import { expect, test } from 'vitest'
+import { expect, onTestFinished, test, vi } from 'vitest'
 import type { WriteRequest } from '../../../src/backends/cas/store.ts'
 import type { Backend, RenewResult } from '../../../src/contract.ts'
+import { realRuntime } from '../../../src/runtime/runtime.ts'
 import { acquireEach } from './acquire-each.ts'
 
 export interface BatchingServer {
@@ -40,6 +41,9 @@ export function releaseEach(backend: Backend, names: string[]): readonly Promise
 
 export function testBatching(server: BatchingServer): void {
   test('200 names are acquired, renewed and released with far fewer requests', async () => {
+    // MySQL starts a cleanup at random. It locks an empty table, so a batch would be repeated alone.
+    const random = vi.spyOn(realRuntime, 'random').mockReturnValue(0.99)
+    onTestFinished(() => random.mockRestore())
     // The writes of a batch that exceeds its time limit are repeated alone. That limit follows the
     // request timeout, and must outlast a stall of the server on a busy machine.
     const backend = await server.openBackend(600_000)
