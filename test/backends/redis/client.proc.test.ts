@@ -3,6 +3,7 @@ import type { ChildProcessByStdio } from 'node:child_process'
 import { spawn } from 'node:child_process'
 import type { EventEmitter } from 'node:events'
 import { once } from 'node:events'
+import { createRequire } from 'node:module'
 import type { Readable, Writable } from 'node:stream'
 import { setTimeout as sleep } from 'node:timers/promises'
 import { Cluster, Redis } from 'ioredis'
@@ -239,7 +240,10 @@ test.each(['one server', 'a cluster'])(
     const client = await (kind === 'a cluster' ? createClusterClient() : createNodeRedis())
     const locks = closeAfterTest(connect(client))
     await locks.run('warm-up', () => {})
-    const startTimer = vi.spyOn(AbortSignal, 'timeout')
+    const { CommandDeadlines } = createRequire(import.meta.url)(
+      '@redis/client/dist/lib/client/command-deadlines',
+    ) as { CommandDeadlines: new () => { add(): void } }
+    const startTimer = vi.spyOn(CommandDeadlines.prototype, 'add')
     onTestFinished(() => startTimer.mockRestore())
     await locks.run('x', () => {})
     expect(startTimer).not.toHaveBeenCalled()

@@ -29,7 +29,7 @@ export default {
         'test/robustness/{fault-injection,soak}/worker.ts',
       ],
       project: ['{src,test,bench,examples}/**/*.{ts,tsx}', 'bin/*.cjs'],
-      ignoreDependencies: [new RegExp(`^(?:${linked.join('|')})$`)],
+      ignoreDependencies: ['@redis/client', new RegExp(`^(?:${linked.join('|')})$`)],
     },
     site: {
       entry: ['*.paths.ts', 'playground/node.ts', 'reference/main.ts'],
