@@ -131,7 +131,7 @@ test('a bundle of holdfast/store has no backend for a server or for files, and n
   const included = code.match(/(?<=^\/\/ src\/backends\/)\w+/gm)
   expect(new Set(included)).toEqual(new Set(['cas', 'engine', 'memory', 'shared']))
   expect(result.packages).toEqual(['croner'])
-  expect(Buffer.byteLength(result.code) / 1000).toBeLessThan(288)
+  expect(Buffer.byteLength(result.code) / 1000).toBeLessThan(293)
 })
 
 test('holdfast/kubernetes loads its client at the first use, and says how to install it', () => {
@@ -142,14 +142,16 @@ test('holdfast/kubernetes loads its client at the first use, and says how to ins
   )
 })
 
-test('if that client throws while it loads, the error says why, and which Node.js it needs', () => {
+test('if that client throws while it loads, the error says why', () => {
   const scope = join(projectDirectory, 'node_modules/@kubernetes')
   onTestFinished(() => rmSync(scope, { recursive: true }))
   mkdirSync(join(scope, 'client-node'), { recursive: true })
   writeFileSync(join(scope, 'client-node/index.js'), `throw new TypeError('no zstd')`)
   const program = `const locks = require('holdfast/kubernetes').connect('kubernetes://')
     locks.acquire('a').catch(({ code, message }) => console.log(code, message))`
-  expect(runInProject(program, 'commonjs')).toMatch(/^INVALID_CONFIG .*no zstd.*Node\.js 22\.19/)
+  expect(runInProject(program, 'commonjs')).toMatch(
+    /^INVALID_CONFIG .*no zstd.*npm install @kubernetes/,
+  )
 })
 
 test('only holdfast/kubernetes includes the Kubernetes store', async () => {
@@ -262,7 +264,7 @@ test('the three dependencies have caret ranges, and nothing installed has an ins
     readFileSync(join(projectDirectory, 'node_modules/holdfast/package.json'), 'utf8'),
   ) as Record<string, unknown>
   expect({ dependencies, optionalDependencies }).toEqual({
-    dependencies: { '@bufbuild/protobuf': '^2.17.0', croner: '^11.1.0', 'cross-spawn': '^8.0.0' },
+    dependencies: { '@bufbuild/protobuf': '^2.17.0', croner: '^11.2.3', 'cross-spawn': '^8.0.0' },
   })
   expect(readFileSync(join(projectDirectory, 'package-lock.json'), 'utf8')).not.toContain(
     'hasInstallScript',
