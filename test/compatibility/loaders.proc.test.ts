@@ -156,8 +156,10 @@ describe.runIf(existsSync(TOOLS))('holdfast is loaded by', () => {
     config: object,
     flags: readonly string[] = [],
   ) => {
+    // `mongodb` 7.6 and later cannot connect in Jest, even without holdfast. The tools have 7.2.
+    const moduleNameMapper = { '^mongodb$': join(TOOLS, 'mongodb') }
     // Jest's default of 5 s would include the time that a busy machine needs to load every driver.
-    const jest = { ...config, testTimeout: 120_000 }
+    const jest = { ...config, moduleNameMapper, testTimeout: 120_000 }
     writeFiles({ ...files, [`${folder}/package.json`]: JSON.stringify({ jest }) })
     return runNode(
       [...flags, join(TOOLS, 'jest/bin/jest.js'), '--rootDir', join(projectDirectory, folder)],
