@@ -194,7 +194,13 @@ const ROWS = [
   {
     name: 'loaders: compilers, test runners, bundlers, runtimes and systems',
     packages: ['loaders', 'emulated'],
-    debian: ['libstdc++6-arm64-cross', 'qemu-user-static', 'wine', 'wine64'],
+    debian: [
+      'libatomic1-arm64-cross',
+      'libstdc++6-arm64-cross',
+      'qemu-user-static',
+      'wine',
+      'wine64',
+    ],
     probes: ['wine --version', 'tools/deps/emulated/arm64-node --version'],
     files: [
       'test/compatibility/loaders',
