@@ -26,12 +26,13 @@ const OFFLINE_STATES: ReadonlySet<unknown> = new Set([
 ])
 
 /**
- * The errors with which a client drops a command for good. Before node-redis 6.4, its `TimeoutError`
- * has an empty message. The `commandTimeout` of ioredis is not among them, because the command stays
- * in the offline queue, and runs when the server is back. Nor is the error of a client without an
- * offline queue, which is the same for a wrong password.
+ * The errors with which a client permanently drops a command. The first three are the `TimeoutError`
+ * of node-redis: before 6.4, from 6.4 on, and during maintenance. The `commandTimeout` of ioredis is
+ * not among them, because the command stays in the offline queue, and runs when the server is back.
+ * Nor is the error of a client without an offline queue, which is the same for a wrong password.
  */
-const DROPPED_COMMAND_MESSAGE = /^$|waiting to be sent$|^connect E[A-Z]+\b|max retries per request/
+const DROPPED_COMMAND_MESSAGE =
+  /^$|waiting to be sent$|Waited to write command|^connect E[A-Z]+\b|max retries per request/
 
 /** All calls and guards of a client share one entry, and so one listener, until it is ready. */
 const currentOutages = new WeakMap<RedisLike, symbol>()

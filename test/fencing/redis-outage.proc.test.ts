@@ -119,6 +119,19 @@ describe.each(IOREDIS)('%s', (_name, Class) => {
   })
 })
 
+test('node-redis 6: a command that times out unsent during maintenance is UNAVAILABLE', async () => {
+  const client = openNodeRedis(createClient, await freePort(), {})
+  // Only Redis Enterprise announces maintenance, to which the client responds with this call.
+  const internals = client as unknown as {
+    _getQueue(): { setMaintenanceCommandTimeout(ms: number): void }
+  }
+  internals._getQueue().setMaintenanceCommandTimeout(10)
+  expect(await increment(client)).toMatchObject({
+    ...UNAVAILABLE,
+    cause: { message: expect.stringContaining('during maintenance') },
+  })
+})
+
 test.for(NODE_REDIS)('%s: a wrong password passes through', async ([, create]) => {
   const server = closeAfterTest(await RedisServer.start('--requirepass', 'right'))
   const error = await increment(openNodeRedis(create, server.port, { password: 'wrong' }))
