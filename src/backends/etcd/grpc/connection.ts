@@ -102,9 +102,7 @@ export const openConnection: EtcdConnectionFactory = async (
   session.on('error', (error) => (closeReason = error))
   closing.addEventListener('abort', () => session.destroy())
   await new Promise<void>((resolve, reject) => {
-    session.once('connect', (_, socket) => {
-      // If the streams ended before the session, calls would fail without the reason.
-      socket.once('close', () => session.destroy())
+    session.once('connect', () => {
       if (!session.destroyed) session.setLocalWindowSize(RECEIVE_WINDOW_BYTES)
       // The kernel of a hung member, or a proxy in front of a lost one, still accepts connections.
       // Only a TLS handshake or the HTTP/2 settings show that the member itself answers.
