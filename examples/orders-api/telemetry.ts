@@ -18,6 +18,7 @@ const exporter: SpanExporter = {
       const { traceId, spanId } = span.spanContext()
       logger.info({ traceId, span: { name, spanId, attributes, links } }, 'span')
     }
+    // oxlint-disable-next-line typescript/no-unsafe-enum-assignment -- 0 is ExportResultCode.SUCCESS
     done({ code: 0 })
   },
   shutdown: async () => {},

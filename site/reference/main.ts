@@ -52,6 +52,7 @@ const DRIVER_SHAPE = /^\w+Like\./
 
 /** `Backend` is opaque in the published types. See `rolldown.config.ts`. */
 function hideBackendMembers(project: ProjectReflection): void {
+  // oxlint-disable-next-line typescript/no-unsafe-enum-assignment -- TypeDoc's kinds are bit masks
   for (const member of project.getReflectionsByKind(ReflectionKind.SomeMember))
     if (member.parent?.name === 'Backend') project.removeReflection(member)
 }
@@ -95,6 +96,7 @@ function findUndocumented(project: ProjectReflection): string[] {
   return project
     .getReflectionsByKind(Function | Method | Property | Accessor)
     .filter((each) => each.isDeclaration())
+    // oxlint-disable-next-line typescript/no-unsafe-enum-assignment -- TypeDoc's kinds are bit masks
     .filter(({ parent, flags }) => parent!.kindOf(ClassOrInterface | Module) && !flags.isInherited)
     .filter((each) => (each.signatures ?? [each]).some((part) => !commentOf(part)))
     .map(({ parent, name }) => `${parent!.name}.${name}`)

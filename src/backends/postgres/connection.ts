@@ -155,10 +155,15 @@ class PgSocket extends Socket {
     this.#options = options
   }
 
-  override connect(...[port, host]: never[]): this {
-    return typeof port === 'number'
-      ? super.connect({ ...SERVER_SOCKET_OPTIONS, ...this.#options, port, host: host! })
-      : super.connect(port!)
+  override connect(portOrPath: unknown, host?: unknown): this {
+    return typeof portOrPath === 'number'
+      ? super.connect({
+          ...SERVER_SOCKET_OPTIONS,
+          ...this.#options,
+          port: portOrPath,
+          host: host as string,
+        })
+      : super.connect(portOrPath as string)
   }
 }
 

@@ -77,7 +77,8 @@ export const lead: CliCommand = defineCommand({
         await sleep(Math.max(0, backoffMs), undefined, { signal: signalHandler.abortSignal }).catch(
           () => {},
         )
-        if (signalHandler.terminationSignal) return { signal: signalHandler.terminationSignal }
+        const signal = signalHandler.terminationSignal as NodeJS.Signals | undefined
+        if (signal) return { signal }
       }
     } finally {
       unsubscribe()
