@@ -20,8 +20,7 @@ function startDemo(
   env: NodeJS.ProcessEnv = {},
 ) {
   const directory = mkdtempSync(join(tmpdir(), 'holdfast-demo-test-'))
-  const args = ['--disable-warning=ExperimentalWarning', ...flags]
-  const child = spawn(process.execPath, [...args, 'examples/demo/main.ts'], {
+  const child = spawn(process.execPath, [...flags, 'examples/demo/main.ts'], {
     env: { TMPDIR: directory, HOLDFAST_URL: url, ...env },
     stdio: ['ignore', 'pipe', 'pipe'],
     detached: true,

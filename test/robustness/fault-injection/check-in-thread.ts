@@ -31,7 +31,7 @@ interface CheckResult {
 export async function checkInThread(checkRequest: CheckRequest): Promise<CheckResult> {
   const thread = new Worker(new URL(import.meta.url), {
     workerData: { checkRequest },
-    execArgv: ['--disable-warning=ExperimentalWarning'],
+    execArgv: [],
   })
   const [result] = (await once(thread, 'message')) as [CheckResult]
   return result
