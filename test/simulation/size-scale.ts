@@ -88,6 +88,8 @@ export function withSizeScale(base: Plan): Plan {
   let plan = base
   if (hasBatches)
     plan = { ...plan, network: { ...plan.network, readIntervalMs: 0.8 * plan.network.jitterMs } }
+  // An overload plan brings its own crowd.
+  if (plan.crowd) return plan
   // A large crowd would wait too long for tiny batches, and needs no knobs.
   if (random.chance(LARGE_CROWDS.rate)) return withCrowd(plan, random, LARGE_CROWDS)
   if ((hasBatches || hasKnobs) && random.chance(SMALL_CROWDS.rate))

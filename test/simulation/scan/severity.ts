@@ -11,8 +11,10 @@ import type { Failure } from './runner.ts'
 
 /** These find only delays, needless errors, a wrong order or waste. */
 const MINOR_CHECKERS: ReadonlySet<string> = new Set([
+  'admission',
   'busy-evidence',
   'call-order',
+  'early-timeout',
   'handover',
   'ignored-contention',
   'job-early',

@@ -51,9 +51,15 @@ const COMBINATION_RATE = 0.3
 const OPTION_RATE = 0.35
 const OPERATION_RATE = 0.12
 const DEFAULT_TIMEOUTS = { claimTimeoutMs: 1500, waiterTtlMs: 120_000, requestTimeoutMs: 5000 }
-const RELIABLE = { tailRate: 0, tailMs: 0, lossRate: 0, duplicateRate: 0, wakeLossRate: 0 }
+export const RELIABLE = {
+  tailRate: 0,
+  tailMs: 0,
+  lossRate: 0,
+  duplicateRate: 0,
+  wakeLossRate: 0,
+} as const
 /** Even without faults, `getHealedAt` counts the first 100 ms as faulty. */
-const CALM_START_MS = 101
+export const CALM_START_MS = 101
 
 export function generateSwarmPlan(server: SwarmServer, seed: number): Plan {
   const swarm = createSwarm(server, seed)
