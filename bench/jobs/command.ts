@@ -20,13 +20,14 @@ import { parseScriptArgs } from '../../test/harness/processes/parse-script-args.
 import { installPackages } from '../../tools/packages.mjs'
 import { refuse, select } from '../lib/arguments.ts'
 import { home } from '../lib/home.ts'
+import { checkOutRelease } from '../lib/release.ts'
 import { MACHINE, isInstalled } from '../lib/servers.ts'
 import { measureJobs } from './measure.ts'
 import { formatJobsTable, writeJobsPage } from './page.ts'
 import type { JobsResult, SchedulerResult, Workload } from './results.ts'
 import { HISTORY_LENGTH } from './results.ts'
 import type { Server } from './schedulers.ts'
-import { SCHEDULERS, checkOutRelease } from './schedulers.ts'
+import { SCHEDULERS } from './schedulers.ts'
 
 const FULL: Workload = { jobs: 1000, periodSeconds: 20, occurrences: HISTORY_LENGTH + 2 }
 const QUICK: Workload = { jobs: 20, periodSeconds: 3, occurrences: HISTORY_LENGTH + 1 }

@@ -1,8 +1,8 @@
 /** Formats the results of the jobs benchmark, and writes them into the documentation. */
 import { formatHead, formatName, formatRow, mergeResults, updatePage } from '../lib/page.ts'
+import { RELEASE } from '../lib/release.ts'
 import type { JobsResult, Lateness, SchedulerResult } from './results.ts'
 import type { Scheduler } from './schedulers.ts'
-import { RELEASE } from './schedulers.ts'
 
 const RESULTS = new URL('../results/jobs.json', import.meta.url)
 

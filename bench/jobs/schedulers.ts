@@ -1,16 +1,9 @@
 /** The contestants of the jobs benchmark. */
-import { cpSync, mkdirSync, symlinkSync } from 'node:fs'
-import { join } from 'node:path'
-import { fileURLToPath, pathToFileURL } from 'node:url'
 import type * as Holdfast from 'holdfast'
-import { BASELINE_COMMIT, extractSource } from '../../test/harness/baseline.ts'
+import { getReleaseModule } from '../lib/release.ts'
 import * as bullmq from '../peers/bullmq.ts'
 import * as pgBoss from '../peers/pg-boss.ts'
 import type { JobsOptions } from '../peers/shared/jobs.ts'
-
-const ROOT = fileURLToPath(new URL('../..', import.meta.url))
-
-export const RELEASE = BASELINE_COMMIT.slice(0, 8)
 
 /** The schedulers on each server. The first one is holdfast. */
 export const SCHEDULERS = {
@@ -22,14 +15,6 @@ export const SCHEDULERS = {
 export type Server = keyof typeof SCHEDULERS
 export type Scheduler = (typeof SCHEDULERS)[Server][number]
 
-/** Checks out the first release into a new folder, from which `startJobs` runs its source. */
-export function checkOutRelease(folder: string): void {
-  mkdirSync(folder)
-  extractSource(BASELINE_COMMIT, folder)
-  cpSync(join(ROOT, 'package.json'), join(folder, 'package.json'))
-  symlinkSync(join(ROOT, 'node_modules'), join(folder, 'node_modules'))
-}
-
 export function startJobs(
   scheduler: Scheduler,
   options: JobsOptions,
@@ -39,7 +24,7 @@ export function startJobs(
     case 'holdfast':
       return startHoldfast('holdfast', options)
     case 'release':
-      return startHoldfast(pathToFileURL(join(releaseFolder, 'src/index.ts')).href, options)
+      return startHoldfast(getReleaseModule(releaseFolder), options)
     case 'bullmq':
       return bullmq.startJobs(options)
     case 'pg-boss':

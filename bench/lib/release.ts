@@ -1,0 +1,22 @@
+/** The first release of holdfast, which runs from its source in git. */
+import { cpSync, mkdirSync, symlinkSync } from 'node:fs'
+import { join } from 'node:path'
+import { fileURLToPath, pathToFileURL } from 'node:url'
+import { BASELINE_COMMIT, extractSource } from '../../test/harness/baseline.ts'
+
+const ROOT = fileURLToPath(new URL('../..', import.meta.url))
+
+export const RELEASE = BASELINE_COMMIT.slice(0, 8)
+
+/** Checks out the first release into a new folder. */
+export function checkOutRelease(folder: string): void {
+  mkdirSync(folder)
+  extractSource(BASELINE_COMMIT, folder)
+  cpSync(join(ROOT, 'package.json'), join(folder, 'package.json'))
+  symlinkSync(join(ROOT, 'node_modules'), join(folder, 'node_modules'))
+}
+
+/** Returns what to import in place of `holdfast`, given the folder of {@link checkOutRelease}. */
+export function getReleaseModule(folder: string): string {
+  return pathToFileURL(join(folder, 'src/index.ts')).href
+}
