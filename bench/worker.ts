@@ -1,8 +1,8 @@
 /** A benchmark worker: `worker.ts <group> <contestant> <location>`. main.ts sends it jobs. */
 import { setImmediate as nextLoopIteration, setTimeout as sleep } from 'node:timers/promises'
 import type { Locker, Open, Location } from './peers/shared/speed.ts'
-import type { Offer, Shape } from './growth/workload.ts'
-import { Fleet, offerCalls } from './growth/workload.ts'
+import type { Shape } from './growth/workload.ts'
+import { Fleet } from './growth/workload.ts'
 import type { Group } from './lib/groups.ts'
 import { GROUPS } from './lib/groups.ts'
 import type { Loop } from './lib/loop.ts'
@@ -79,9 +79,6 @@ serveJobs(
 
     /** Makes each call at its planned time. */
     service: (job: ServiceJob) => serveArrivals(contestant, job),
-
-    /** Makes each call at its planned time, and lets it give up. */
-    offer: (offer: Offer) => offerCalls(contestant, offer),
 
     grow: (shape: Shape) => (fleet ??= new Fleet(open)).grow(shape),
 

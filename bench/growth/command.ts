@@ -3,21 +3,25 @@
  *
  * `npm run bench -- growth [PART …] [SERVER …] [--quick] [--write]`
  *
- * - `goodput`: the calls that one lock serves at up to 12 times its capacity. Needs Go.
+ * - `goodput`: the calls that one lock serves at 2, 6 and 12 times its capacity, and how evenly
+ *   its replicas share them, beside `maxWaiters` and the first release. Needs Go and git's history.
  * - `clients`, `waiters`, `permits`, `held`: the server's CPU time and the rate of one busy lock,
  *   as the number of clients, waiters, permits or held locks grows.
  *
- * The default is every part on redis, etcd, postgres, mysql and mongodb, which takes 18 to
- * 19 minutes. The benchmark runs on Linux, and starts the servers itself. `npm run servers`
- * installs them.
+ * The default is every part on redis, etcd, postgres, mysql and mongodb, which takes about
+ * 40 minutes, 30 of them for `goodput`. The benchmark runs on Linux, and starts the servers itself.
+ * `npm run servers` installs them.
  *
  * `--quick` measures one short point of each line, which only shows that it works. `--write`
  * replaces the measured parts in bench/results/ and in the documentation, and keeps the others.
  */
+import { join } from 'node:path'
 import { parseScriptArgs } from '../../test/harness/processes/parse-script-args.ts'
 import { installPackages } from '../../tools/packages.mjs'
 import { refuse, select } from '../lib/arguments.ts'
 import { hasGo } from '../lib/go.ts'
+import { home } from '../lib/home.ts'
+import { checkOutRelease } from '../lib/release.ts'
 import { isInstalled } from '../lib/servers.ts'
 import { measureCost } from './cost.ts'
 import { PARTS } from './dimensions.ts'
@@ -54,6 +58,8 @@ export async function runGrowth(args: string[]): Promise<number> {
 
   for (const signal of ['SIGINT', 'SIGTERM'] as const) process.once(signal, () => process.exit(1))
   await installPackages('peers')
+  const releaseFolder = join(home, 'release')
+  if (parts.includes('goodput')) checkOutRelease(releaseFolder)
   const steps = parts.flatMap((part) => groups.map((group) => ({ part, group })))
   let exitCode = 0
   for (const [index, { part, group }] of steps.entries())
@@ -62,7 +68,10 @@ export async function runGrowth(args: string[]): Promise<number> {
       console.error(`${part} on ${group} (${index + 1} of ${steps.length}, after ${seconds} s)`)
       const result: GrowthResult =
         part === 'goodput'
-          ? { group, goodput: await measureGoodput(group, options.quick) }
+          ? {
+              group,
+              goodput: await measureGoodput(group, { isQuick: options.quick, releaseFolder }),
+            }
           : { group, [part]: await measureCost(group, part, options.quick) }
       if (!options.quick) console.log(`${formatGrowthTable([result], part)}\n`)
       if (options.write) writeGrowthPage([result])

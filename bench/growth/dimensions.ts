@@ -1,4 +1,4 @@
-/** The loads and sizes that the growth benchmark measures. */
+/** The parts and sizes that the growth benchmark measures. */
 import type { Group } from '../lib/groups.ts'
 import type { Shape } from './workload.ts'
 
@@ -6,11 +6,6 @@ export const PARTS = ['goodput', 'clients', 'waiters', 'permits', 'held'] as con
 export type Part = (typeof PARTS)[number]
 /** A part that measures the server's cost while one quantity grows. */
 export type CostPart = Exclude<Part, 'goodput'>
-
-/** Multiples of the capacity. */
-export const LOADS = [0.5, 1, 3, 12]
-/** When a caller gives up, under those loads. */
-export const DEADLINE_MS = 2000
 
 export interface Dimension {
   readonly unit: string

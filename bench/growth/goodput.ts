@@ -1,122 +1,168 @@
 /** Offers one lock more calls than it can serve, and counts those that it still serves. */
+import { randomUUID } from 'node:crypto'
 import { hostNow } from '../../test/harness/clocks/host-clock.ts'
 import { checkExclusion } from '../lib/exclusion.ts'
 import type { Group } from '../lib/groups.ts'
+import { getLatency } from '../lib/latency.ts'
+import { getReleaseModule } from '../lib/release.ts'
 import { bounded } from '../lib/rounds.ts'
 import type { Workers } from '../lib/servers.ts'
 import { MACHINE, withServers } from '../lib/servers.ts'
-import type { LockerOptions } from '../peers/shared/speed.ts'
-import { PROCESSES, planArrivals } from '../service/workload.ts'
-import { DEADLINE_MS, LOADS } from './dimensions.ts'
-import type { GoodputPoint, GoodputSweep, Series } from './results.ts'
+import type { Location, LockerOptions } from '../peers/shared/speed.ts'
+import { planArrivals } from '../service/workload.ts'
+import { ReplicaPool } from './replica-pool.ts'
+import type { ReplicasSetup } from './replicas.ts'
+import type { GoodputFigures, GoodputPoint, GoodputSweep } from './results.ts'
 import { summarizeGoodput } from './results.ts'
-import type { Offer, Outcomes } from './workload.ts'
+import type { Run } from './scenarios.ts'
+import { DEADLINE_MS, LAYOUTS, LOADS, planRuns } from './scenarios.ts'
+import type { OfferOutcomes } from './workload.ts'
 
 const LATENCY_US = 5000
-/** The time for a job to reach the workers. */
+/** The time for a job to reach the processes. */
 const START_DELAY_MS = 50
+/** How long the processes may take to report after the window. */
+const REPLY_LIMIT_MS = 15_000
 /** The calls that measure the capacity. They arrive faster than any lock serves them. */
 const CONTROL_OFFSETS_MS = Array.from({ length: 80 }, (_, index) => index * 10)
+const CONTROL_LIMIT_MS = 30_000
+const QUICK = { settleMs: 0, windowMs: 500 }
 
-interface Variant {
-  readonly name: string
+export interface GoodputOptions {
+  readonly isQuick: boolean
+  /** Where the first release is checked out. */
+  readonly releaseFolder: string
+}
+
+interface Setting extends GoodputOptions {
+  readonly group: Group
+  readonly location: Location
+  readonly pool: ReplicaPool
+}
+
+/** The calls of all replicas, on a name that no earlier traffic has used. */
+interface Traffic {
   readonly options: LockerOptions
-  readonly loads: readonly number[]
+  readonly turns: readonly number[]
+  readonly offsetsMs: readonly number[]
+  readonly durationMs: number
 }
 
-interface Timing {
-  /** The time under load before the window starts. */
-  readonly settleMs: number
-  readonly windowMs: number
+interface Report {
+  readonly startedAt: number
+  readonly replicas: readonly OfferOutcomes[]
 }
-
-const VARIANTS: readonly Variant[] = [
-  { name: '`wait`', options: { waitMs: DEADLINE_MS }, loads: LOADS },
-  {
-    name: '`wait`, `maxWaiters: 8`',
-    options: { waitMs: DEADLINE_MS, maxWaiters: 8 },
-    loads: LOADS,
-  },
-  { name: '`signal`', options: { abortAfterMs: DEADLINE_MS }, loads: [12] },
-  {
-    name: '`signal`, `maxWaiters: 8`',
-    options: { abortAfterMs: DEADLINE_MS, maxWaiters: 8 },
-    loads: [12],
-  },
-]
-const REDIS_PEER: Variant = {
-  name: 'redis-semaphore',
-  options: { waitMs: DEADLINE_MS },
-  loads: LOADS,
-}
-
-/** A lock can collapse only after its first callers have timed out, so the window starts later. */
-const WITH_TIMEOUTS: Timing = { settleMs: 2 * DEADLINE_MS, windowMs: 6000 }
-const WITHOUT_TIMEOUTS: Timing = { settleMs: 1000, windowMs: 4000 }
-const QUICK: Timing = { settleMs: 0, windowMs: 500 }
 
 /** Reports each point on stderr. Requires Go. */
-export function measureGoodput(group: Group, isQuick: boolean): Promise<GoodputSweep> {
-  return withServers(group, async ({ start }) => {
-    const replicas = await start(`${group}:`, PROCESSES, LATENCY_US)
-    // The first run is the warm-up.
-    if (!isQuick) await measureCapacity(replicas)
-    const capacity = await measureCapacity(replicas)
-    console.error(`  the capacity is ${capacity} calls/s`)
-    const series: Series<GoodputPoint>[] = []
-    for (const variant of VARIANTS) series.push(await sweep(replicas, variant, capacity, isQuick))
-    if (group === 'redis') {
-      const peers = await start(REDIS_PEER.name, PROCESSES, LATENCY_US)
-      series.push(await sweep(peers, REDIS_PEER, capacity, isQuick))
+export function measureGoodput(group: Group, options: GoodputOptions): Promise<GoodputSweep> {
+  return withServers(group, async ({ location: direct }) => {
+    const latency = await getLatency(LATENCY_US)
+    const proxies = await Promise.all(direct.ports.map((port) => latency.startProxy(port)))
+    const location = { ...direct, ports: proxies.map(({ port }) => port) }
+    const setting = { ...options, group, location, pool: new ReplicaPool() }
+    try {
+      const capacity = await measureCapacity(setting)
+      console.error(`  the capacity is ${capacity} calls/s`)
+      const runs = planRuns(group).filter(({ load }) => !options.isQuick || load === LOADS.at(-1))
+      const points: GoodputPoint[] = []
+      for (const run of runs) points.push(await measurePoint(run, setting, capacity))
+      return { machine: MACHINE, capacity, points }
+    } finally {
+      await setting.pool.end()
+      for (const proxy of proxies) proxy.end()
     }
-    return { machine: MACHINE, capacity, series }
   })
 }
 
-async function measureCapacity(replicas: Workers): Promise<number> {
-  const callsAt = CONTROL_OFFSETS_MS.map((offsetMs) => hostNow() + START_DELAY_MS + offsetMs)
-  const { served, errors } = await offerInTurns(replicas, { name: 'control', options: {}, callsAt })
-  if (errors.length > 0) throw new Error(`a call without a deadline failed: ${errors[0]}`)
-  const ends = served.map(({ endedAt }) => endedAt)
-  const seconds = (Math.max(...ends) - Math.min(...ends)) / 1000
-  return Number(((ends.length - 1) / seconds).toFixed(1))
+function measureCapacity({ group, location, pool, isQuick }: Setting): Promise<number> {
+  const turns = [0, 1]
+  const traffic = {
+    options: {},
+    turns,
+    offsetsMs: CONTROL_OFFSETS_MS,
+    durationMs: CONTROL_LIMIT_MS,
+  }
+  return pool.run({ group, library: `${group}:`, location, count: 2 }, async (processes) => {
+    // The first run is the warm-up.
+    if (!isQuick) await offerInTurns(processes, traffic)
+    const { replicas } = await offerInTurns(processes, traffic)
+    const ends = replicas.flatMap(({ served }) => served.map(({ endedAt }) => endedAt))
+    const [error = 'it hung'] = replicas.flatMap(({ errors }) => errors)
+    if (ends.length < CONTROL_OFFSETS_MS.length)
+      throw new Error(`a call without a deadline failed: ${error}`)
+    const seconds = (Math.max(...ends) - Math.min(...ends)) / 1000
+    return Number(((ends.length - 1) / seconds).toFixed(1))
+  })
 }
 
-async function sweep(
-  replicas: Workers,
-  { name, options, loads }: Variant,
-  capacity: number,
-  isQuick: boolean,
-): Promise<Series<GoodputPoint>> {
-  const points: GoodputPoint[] = []
-  for (const load of isQuick ? loads.slice(-1) : loads) {
-    const timing = load > 1 && !options.maxWaiters ? WITH_TIMEOUTS : WITHOUT_TIMEOUTS
-    const { settleMs, windowMs } = isQuick ? QUICK : timing
-    const plan = (fromAt: number, ms: number): number[] =>
-      planArrivals({ load: load * capacity, names: 1, windowMs: ms, seed: ms }).map(
-        ({ offsetMs }) => fromAt + offsetMs,
-      )
-    const startAt = hostNow() + START_DELAY_MS + settleMs
-    const callsAt = [...plan(startAt - settleMs, settleMs), ...plan(startAt, windowMs)]
-    const outcomes = await offerInTurns(replicas, { name: `${name} ${load}`, options, callsAt })
-    checkExclusion(name, outcomes.served)
-    const point = { load, ...summarizeGoodput(outcomes, { startAt, ms: windowMs }, capacity) }
-    points.push(point)
-    console.error(`  ${name} at ${load} times the capacity: ${point.goodputPercent}%`)
-    if (point.failed > 0) console.error(`  ${point.failed} failed: ${outcomes.errors[0]}`)
+/** @throws Error if two calls held the lock together. Any other failure is a result. */
+async function measurePoint(run: Run, setting: Setting, capacity: number): Promise<GoodputPoint> {
+  const { variant, layout, givesUpBy, load } = run
+  const { pool, isQuick } = setting
+  const { settleMs, windowMs } = isQuick ? QUICK : { ...variant, ...LAYOUTS[layout] }
+  const durationMs = settleMs + windowMs
+  const arrivals = planArrivals({ load: load * capacity, names: 1, windowMs: durationMs, seed: 1 })
+  const traffic: Traffic = {
+    options: {
+      ...(givesUpBy === 'wait' ? { waitMs: DEADLINE_MS } : { abortAfterMs: DEADLINE_MS }),
+      ...(variant.maxWaiters && { maxWaiters: variant.maxWaiters }),
+    },
+    turns: LAYOUTS[layout].turns,
+    offsetsMs: arrivals.map(({ offsetMs }) => offsetMs),
+    durationMs,
   }
-  return { name, points }
+  const point = { variant: variant.name, layout, givesUpBy, load }
+  const title = `  ${layout}, ${givesUpBy}, ${load} times, ${variant.name}:`
+  let report: Report
+  try {
+    report = await pool.run(getSetup(run, setting), (each) => offerInTurns(each, traffic))
+  } catch (error) {
+    console.error(`${title} no result: ${String(error)}`)
+    return point
+  }
+  const { startedAt, replicas } = report
+  const sections = replicas.flatMap(({ served }) => served)
+  checkExclusion(variant.name, sections)
+  const window = { startAt: startedAt + settleMs, ms: windowMs }
+  const figures = summarizeGoodput(replicas, window, capacity)
+  console.error(`${title} ${describeFigures(figures)}`)
+  const [error] = replicas.flatMap(({ errors }) => errors)
+  if (error !== undefined) console.error(`    ${error}`)
+  return { ...point, figures }
+}
+
+function getSetup({ variant: { library }, layout }: Run, setting: Setting): ReplicasSetup {
+  const { group, location, releaseFolder } = setting
+  const holdfastModule = library === 'release' ? getReleaseModule(releaseFolder) : undefined
+  return {
+    group,
+    library: library === 'redis-semaphore' ? library : `${group}:`,
+    location: { ...location, holdfastModule },
+    count: new Set(LAYOUTS[layout].turns).size,
+  }
+}
+
+function describeFigures(figures: GoodputFigures): string {
+  const { goodputPercent, smallestSharePercent, waitMs = '–', failed, hung } = figures
+  return `goodput ${goodputPercent}%, smallest share ${smallestSharePercent}%, wait ${waitMs} ms, ${failed} failed, ${hung} hung`
 }
 
 /** Spreads the calls as a round-robin load balancer does. Random spreading hides a collapse. */
-async function offerInTurns(replicas: Workers, offer: Offer): Promise<Outcomes> {
-  const calls = replicas.map((replica, turn) => {
-    const callsAt = offer.callsAt.filter((_, index) => index % replicas.length === turn)
-    return replica.call<Outcomes>('offer', { ...offer, callsAt })
+async function offerInTurns(processes: Workers, traffic: Traffic): Promise<Report> {
+  const { options, turns, offsetsMs, durationMs } = traffic
+  const name = randomUUID()
+  const startedAt = hostNow() + START_DELAY_MS
+  const callsAt = offsetsMs.map((offsetMs) => startedAt + offsetMs)
+  const offers = [...new Set(turns)].map((replica) => ({
+    name,
+    options,
+    callsAt: callsAt.filter((_, index) => turns[index % turns.length] === replica),
+    cutOffAt: startedAt + durationMs,
+  }))
+  const replies = processes.map((each, turn) => {
+    const ownOffers = offers.filter((_, replica) => replica % processes.length === turn)
+    return each.call<OfferOutcomes[]>('offer', ownOffers)
   })
-  const replies = await bounded(Promise.all(calls))
-  return {
-    served: replies.flatMap(({ served }) => served),
-    errors: replies.flatMap(({ errors }) => errors),
-  }
+  const replicas = await bounded(Promise.all(replies), durationMs + REPLY_LIMIT_MS)
+  return { startedAt, replicas: replicas.flat() }
 }

@@ -11,9 +11,10 @@ import {
 } from '../lib/page.ts'
 import { TITLES } from '../lib/plot.ts'
 import type { CostPart, Part } from './dimensions.ts'
-import { DIMENSIONS, LOADS, PARTS } from './dimensions.ts'
+import { DIMENSIONS, PARTS } from './dimensions.ts'
 import { describePlot, drawGrowthPlot } from './plot.ts'
-import type { CostPoint, GrowthResult } from './results.ts'
+import type { CostPoint, GoodputPoint, GrowthResult } from './results.ts'
+import { LOADS, SCENARIOS, VARIANTS } from './scenarios.ts'
 
 const ROOT = new URL('../../', import.meta.url)
 const DETAILS_PAGE = 'bench/growth/README.md'
@@ -55,28 +56,46 @@ export function formatGrowthTable(results: readonly GrowthResult[], part: Part):
   return part === 'goodput' ? formatGoodputTable(results) : formatCostTable(results, part)
 }
 
-/** Has a column for each server. The loads that a lock can serve appear only in the plot. */
+/** Has a row for each variant on each server, and a column for each scenario. */
 function formatGoodputTable(results: readonly GrowthResult[]): string {
-  const sweeps = results.flatMap(({ group, goodput }) => (goodput ? { group, ...goodput } : []))
-  const names = new Set(sweeps.flatMap(({ series }) => series.map(({ name }) => name)))
-  const rows = LOADS.filter((load) => load > 1).flatMap((load) =>
-    [...names].flatMap((name) => {
-      const points = sweeps.map(({ series }) =>
-        series.find((each) => each.name === name)?.points.find((each) => each.load === load),
+  const rows = results.flatMap(({ group, goodput }) =>
+    VARIANTS.flatMap(({ name }, index) => {
+      const points = (goodput?.points ?? []).filter(({ variant }) => variant === name)
+      if (!goodput || points.length === 0) return []
+      const capacity = `capacity ${goodput.capacity.toFixed(0)}/s`
+      const title = index === 0 ? `**${TITLES[group]}, ${name}**<br>${capacity}` : name
+      const cells = SCENARIOS.map(({ layout, givesUpBy }) =>
+        formatGoodputCell(
+          points.filter((point) => point.layout === layout && point.givesUpBy === givesUpBy),
+        ),
       )
-      const cells = points.map((point) =>
-        point ? `${point.goodputPercent}%${formatFailures(point.failed)}` : '–',
-      )
-      return points.some(Boolean)
-        ? formatRow([`${load} times the capacity: ${name}`, ...cells])
-        : []
+      return formatRow([title, ...cells])
     }),
   )
-  return [
-    formatHead(sweeps.map(({ group }) => TITLES[group])),
-    formatRow(['capacity, calls/s', ...sweeps.map(({ capacity }) => capacity.toFixed(0))]),
-    ...rows,
-  ].join('\n')
+  const columns = SCENARIOS.map(({ layout, givesUpBy }) => `${layout}, \`${givesUpBy}\``)
+  return [formatHead(columns), ...rows].join('\n')
+}
+
+/** Shows the goodput at each load, and under it the worst share and wait of those loads. */
+function formatGoodputCell(points: readonly GoodputPoint[]): string {
+  if (points.length === 0) return '–'
+  const goodputs = LOADS.map((load) => {
+    const point = points.find((each) => each.load === load)
+    if (!point) return '–'
+    return point.figures ? `${point.figures.goodputPercent}%` : '**no result**'
+  })
+  const figures = points.flatMap((point) => point.figures ?? [])
+  const shares = figures.map(({ smallestSharePercent }) => smallestSharePercent)
+  const waitsMs = figures.flatMap(({ waitMs }) => waitMs ?? [])
+  const worst =
+    waitsMs.length > 0
+      ? `<br>share ${Math.min(...shares)}%, ${(Math.max(...waitsMs) / 1000).toFixed(2)} s`
+      : ''
+  const failures = (['failed', 'hung'] as const).map((kind) => {
+    const count = figures.reduce((sum, each) => sum + each[kind], 0)
+    return formatFailures(count, kind)
+  })
+  return goodputs.join(' / ') + worst + failures.join('')
 }
 
 function formatCostTable(results: readonly GrowthResult[], part: CostPart): string {
@@ -103,8 +122,8 @@ function formatSuitableSize(points: readonly CostPoint[], part: CostPart): strin
   return formatNumber(point.load) + (point.load === DIMENSIONS[part].sizes.at(-1) ? '+' : '')
 }
 
-function formatFailures(failed: number): string {
-  return failed > 0 ? `<br>**${failed.toLocaleString('en')} failed**` : ''
+function formatFailures(count: number, kind: 'failed' | 'hung' = 'failed'): string {
+  return count > 0 ? `<br>**${count.toLocaleString('en')} ${kind}**` : ''
 }
 
 function describeMachines(results: readonly GrowthResult[]): string {

@@ -3,15 +3,25 @@ import type { Axis, Line } from '../lib/line-plot.ts'
 import { drawLinePlot, getLinearAxis } from '../lib/line-plot.ts'
 import { TITLES } from '../lib/plot.ts'
 import type { CostPart, Part } from './dimensions.ts'
-import { DIMENSIONS, LOADS } from './dimensions.ts'
+import { DIMENSIONS } from './dimensions.ts'
 import type { CostPoint, GoodputPoint, GrowthResult } from './results.ts'
+import { LOADS, VARIANTS } from './scenarios.ts'
 
-/** For `wait`, `maxWaiters` and the other library. */
+/** For the defaults, `maxWaiters` and the first release. redis-semaphore is only in the table. */
 const GOODPUT_STYLES = ['holdfast', 'second-peer', 'peer'] as const
+const PERCENT_AXIS: Axis = { ticks: [0, 50, 100], toFraction: (percent) => percent / 125 }
+
+/** The worst figures of all scenarios at one load. */
+interface WorstCase {
+  readonly load: number
+  readonly goodputPercent: number
+  readonly sharePercent: number
+  readonly hasFailures: boolean
+}
 
 export function describePlot(part: Part): string {
   return part === 'goodput'
-    ? 'Goodput and median wait by offered load, with and without maxWaiters, on each server'
+    ? 'Lowest goodput and smallest share of a replica by offered load, on each server'
     : `CPU time of each server and calls per second of one busy lock, by the number of ${DIMENSIONS[part].unit}`
 }
 
@@ -22,35 +32,48 @@ export function drawGrowthPlot(results: readonly GrowthResult[], part: Part): st
 function drawGoodputPlot(results: readonly GrowthResult[]): string {
   const rows = results.map(({ group, goodput }) => ({
     title: TITLES[group],
-    lines: (goodput?.series ?? [])
-      .filter(({ points }) => points.length > 1)
-      .map(({ name, points }, index) => ({
-        label: name.replaceAll('`', ''),
-        style: GOODPUT_STYLES[index] ?? 'peer',
-        points,
-      })),
+    lines: GOODPUT_STYLES.flatMap((style, index) => {
+      const { name, loads } = VARIANTS[index]!
+      const points = (goodput?.points ?? []).filter(({ variant }) => variant === name)
+      if (points.length === 0) return []
+      const worstCases = loads.map((load) => getWorstCase(points, load))
+      return { label: name.replaceAll('`', ''), style, points: worstCases }
+    }),
   }))
-  return drawLinePlot<GoodputPoint>({
+  const points = rows.flatMap(({ lines }) => lines.flatMap((line) => line.points))
+  return drawLinePlot<WorstCase>({
     description: describePlot('goodput'),
     panels: [
       {
-        title: 'Goodput, % of the capacity',
+        title: 'Lowest goodput, % of the capacity',
         read: ({ goodputPercent }) => goodputPercent,
-        axis: { ticks: [0, 50, 100], toFraction: (percent) => percent / 140 },
+        axis: PERCENT_AXIS,
       },
       {
-        title: 'Median wait of a served call, ms',
-        read: ({ waitMs }) => waitMs,
-        axis: { ticks: [0, 1000, 2000], toFraction: (ms) => ms / 2500 },
+        title: 'Smallest share, % of an equal one',
+        read: ({ sharePercent }) => sharePercent,
+        axis: PERCENT_AXIS,
       },
     ],
     rows,
     loadTitle: 'offered load, in multiples of the capacity',
     loadAxis: getLogarithmicAxis(LOADS),
     getValueAxis: getLinearAxis,
-    hasFailed,
-    failureNote: explainFailures(rows.flatMap(({ lines }) => lines)),
+    hasFailed: ({ hasFailures }) => hasFailures,
+    failureNote: points.some(({ hasFailures }) => hasFailures)
+      ? 'Calls hung, or failed for another reason than a busy lock. A run without a result is drawn as 0.'
+      : undefined,
   })
+}
+
+function getWorstCase(points: readonly GoodputPoint[], load: number): WorstCase {
+  const figures = points.filter((point) => point.load === load).map((point) => point.figures)
+  return {
+    load,
+    goodputPercent: Math.min(...figures.map((each) => each?.goodputPercent ?? 0)),
+    sharePercent: Math.min(...figures.map((each) => each?.smallestSharePercent ?? 0)),
+    hasFailures: figures.some((each) => !each || each.failed + each.hung > 0),
+  }
 }
 
 /** Draws holdfast on all servers in one row. The other libraries appear only in the table. */

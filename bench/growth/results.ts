@@ -2,18 +2,28 @@
 import type { Group } from '../lib/groups.ts'
 import { median } from '../lib/processes.ts'
 import type { CostPart } from './dimensions.ts'
-import { DEADLINE_MS } from './dimensions.ts'
-import type { Outcomes } from './workload.ts'
+import type { Scenario } from './scenarios.ts'
+import type { OfferOutcomes, ServedCall } from './workload.ts'
 
-export interface GoodputPoint {
-  /** The offered load, as a multiple of the capacity. */
-  readonly load: number
+export interface GoodputFigures {
   /** The calls that finished their work, in percent of the capacity. */
   readonly goodputPercent: number
-  /** The median wait of those calls, or the deadline if there were none. */
-  readonly waitMs: number
+  /** The served calls of the replica that served the fewest, in percent of an equal share. */
+  readonly smallestSharePercent: number
+  /** The median wait of the served calls, if there were any. */
+  readonly waitMs?: number
   /** Calls that failed for another reason than a busy lock. */
   readonly failed: number
+  /** Calls that were still pending at the end, long after their deadline. */
+  readonly hung: number
+}
+
+export interface GoodputPoint extends Scenario {
+  readonly variant: string
+  /** The offered load, as a multiple of the capacity. */
+  readonly load: number
+  /** Missing if the replicas could not connect, crashed or stopped answering. */
+  readonly figures?: GoodputFigures
 }
 
 export interface CostPoint {
@@ -27,7 +37,7 @@ export interface CostPoint {
 }
 
 export interface Series<Point> {
-  /** The library, or the options of holdfast. */
+  /** The library. */
   readonly name: string
   readonly points: readonly Point[]
 }
@@ -39,9 +49,12 @@ export interface Sweep<Point> {
   readonly series: readonly Series<Point>[]
 }
 
-export interface GoodputSweep extends Sweep<GoodputPoint> {
+export interface GoodputSweep {
+  /** The Node.js version and the number of cores. */
+  readonly machine: string
   /** The calls per second that holdfast serves if no caller has a deadline. */
   readonly capacity: number
+  readonly points: readonly GoodputPoint[]
 }
 
 export interface GrowthResult extends Partial<Readonly<Record<CostPart, Sweep<CostPoint>>>> {
@@ -49,19 +62,24 @@ export interface GrowthResult extends Partial<Readonly<Record<CostPart, Sweep<Co
   readonly goodput?: GoodputSweep
 }
 
-/** Counts only the calls whose work ended in the window, and not those that drain after it. */
+/** Counts the served calls whose work ended in the window, and the failures at any time. */
 export function summarizeGoodput(
-  { served, errors }: Outcomes,
+  replicas: readonly OfferOutcomes[],
   window: { readonly startAt: number; readonly ms: number },
   capacity: number,
-): Omit<GoodputPoint, 'load'> {
-  const calls = served.filter(
-    ({ endedAt }) => endedAt >= window.startAt && endedAt < window.startAt + window.ms,
-  )
+): GoodputFigures {
+  const isInWindow = ({ endedAt }: ServedCall): boolean =>
+    endedAt >= window.startAt && endedAt < window.startAt + window.ms
+  const callsByReplica = replicas.map(({ served }) => served.filter(isInWindow))
+  const calls = callsByReplica.flat()
+  const smallestCount = Math.min(...callsByReplica.map(({ length }) => length))
+  const equalShare = calls.length / replicas.length
   const waitsMs = calls.map(({ calledAt, grantedAt }) => grantedAt - calledAt)
   return {
     goodputPercent: Math.round((100 * calls.length) / ((capacity * window.ms) / 1000)),
-    waitMs: calls.length > 0 ? Math.round(median(waitsMs)) : DEADLINE_MS,
-    failed: errors.length,
+    smallestSharePercent: calls.length > 0 ? Math.round((100 * smallestCount) / equalShare) : 0,
+    ...(calls.length > 0 && { waitMs: Math.round(median(waitsMs)) }),
+    failed: replicas.flatMap(({ errors }) => errors).length,
+    hung: replicas.reduce((sum, { hung }) => sum + hung, 0),
   }
 }

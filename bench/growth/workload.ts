@@ -1,11 +1,14 @@
-/** The workloads of the growth benchmark. They run in bench/worker.ts. */
+/** The workloads of the growth benchmark. They run in replicas.ts and bench/worker.ts. */
 import { setTimeout as sleep } from 'node:timers/promises'
 import { subscribe } from 'holdfast'
 import { hostNow } from '../../test/harness/clocks/host-clock.ts'
 import type { CriticalSection } from '../lib/exclusion.ts'
 import type { Contestant, Locker, LockerOptions } from '../peers/shared/speed.ts'
+import { DEADLINE_MS } from './scenarios.ts'
 
 const WORK_MS = 20
+/** A call that is still pending after this time has missed its deadline by far. */
+const HUNG_AFTER_MS = 2 * DEADLINE_MS
 /** New callers join one by one, because a burst is not what this benchmark measures. */
 const JOIN_INTERVAL_MS = 3
 const CONNECT_CONCURRENCY = 10
@@ -26,6 +29,13 @@ export interface Offer {
   readonly name: string
   readonly options: LockerOptions
   readonly callsAt: readonly number[]
+  /** When to report, even if calls are pending. */
+  readonly cutOffAt: number
+}
+
+export interface OfferOutcomes extends Outcomes {
+  /** The calls that were pending at the cut-off, long after their deadline. */
+  readonly hung: number
 }
 
 /** Callers take turns on one lock, while other locks or permits stay held. */
@@ -41,17 +51,22 @@ export interface Shape {
 /** Makes each call at its planned time, whether or not earlier calls are done. */
 export async function offerCalls(
   client: Pick<Contestant, 'locker'>,
-  { name, options, callsAt }: Offer,
-): Promise<Outcomes> {
+  { name, options, callsAt, cutOffAt }: Offer,
+): Promise<OfferOutcomes> {
   const outcomes: Outcomes = { served: [], errors: [] }
   const locker = client.locker(name, options)
-  await Promise.all(
-    callsAt.map(async (callAt) => {
-      await sleep(Math.max(0, callAt - hostNow()))
-      await makeCall(locker, name, outcomes)
-    }),
-  )
-  return outcomes
+  const pending = new Set<{ readonly calledAt: number }>()
+  const calls = callsAt.map(async (callAt) => {
+    await sleep(Math.max(0, callAt - hostNow()))
+    const call = { calledAt: hostNow() }
+    pending.add(call)
+    await makeCall(locker, name, outcomes)
+    pending.delete(call)
+  })
+  const cutOff = sleep(Math.max(0, cutOffAt - hostNow()), undefined, { ref: false })
+  await Promise.race([Promise.all(calls), cutOff])
+  const hungCalls = [...pending].filter(({ calledAt }) => calledAt < cutOffAt - HUNG_AFTER_MS)
+  return { ...outcomes, hung: hungCalls.length }
 }
 
 /** The clients and callers of a {@link Shape}. They run until the process ends. */

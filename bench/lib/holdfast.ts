@@ -1,12 +1,13 @@
 /** holdfast as a contestant. The other libraries are in bench/peers/. */
 import { randomUUID } from 'node:crypto'
+import type * as Holdfast from 'holdfast'
 import type { AcquireOptions, Lease } from 'holdfast'
-import { connect } from 'holdfast'
 import type { Location, LockerOptions, Open } from '../peers/shared/speed.ts'
 
 /** holdfast with its default settings: queueing, fencing tokens, leases and renewal. */
 export function holdfast(urlOf: (location: Location) => string): Open {
   return async (location) => {
+    const { connect } = (await import(location.holdfastModule ?? 'holdfast')) as typeof Holdfast
     const locks = connect(urlOf(location))
     // Connect before measuring, because the other contestants get a connected client.
     await locks.run(`first-${randomUUID()}`, () => {})

@@ -29,9 +29,9 @@ export async function runRounds<T>(schedule: Schedule<T>): Promise<T[][][]> {
   return results
 }
 
-export function bounded<T>(work: Promise<T>): Promise<T> {
-  const late = sleep(LIMIT_MS, undefined, { ref: false }).then(() => {
-    throw new Error(`a measurement took more than ${LIMIT_MS / 1000} s`)
+export function bounded<T>(work: Promise<T>, limitMs = LIMIT_MS): Promise<T> {
+  const late = sleep(limitMs, undefined, { ref: false }).then(() => {
+    throw new Error(`a measurement took more than ${limitMs / 1000} s`)
   })
   return Promise.race([work, late])
 }

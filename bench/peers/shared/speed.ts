@@ -31,6 +31,8 @@ export interface Contestant {
 export interface Location {
   readonly directory: string
   readonly ports: readonly number[]
+  /** What to import in place of `holdfast`, to measure another version. */
+  readonly holdfastModule?: string | undefined
 }
 
 export type Open = (location: Location) => Contestant | Promise<Contestant>
