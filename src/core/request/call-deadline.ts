@@ -17,6 +17,12 @@ const MAX_JITTER_SHARE_OF_WAIT = 0.1
  */
 const JITTER_EXPONENT = 3
 
+interface CallLimits {
+  readonly waitMs: number
+  readonly isTry: boolean
+  readonly signal: AbortSignal | undefined
+}
+
 export class CallDeadline {
   readonly startedAt: TimeoutInstant
   /** When `wait` ends. The call never times out before that. */
@@ -27,6 +33,8 @@ export class CallDeadline {
   readonly answerDueAt: TimeoutInstant
   /** Whether the server has made the call wait for another caller, for any of its names. */
   isContended = false
+  /** Whether the call has a signal, which may end it at any time. */
+  readonly hasSignal: boolean
 
   readonly #maxJitterMs: number
   #jitterMs: number | undefined
@@ -34,13 +42,14 @@ export class CallDeadline {
 
   constructor(
     startedAt: TimeoutInstant,
-    { waitMs, isTry }: { readonly waitMs: number; readonly isTry: boolean },
+    { waitMs, isTry, signal }: CallLimits,
     requestTimeoutMs: number,
   ) {
     this.startedAt = startedAt
     this.waitEndsAt = addMs(startedAt, waitMs)
     this.endsAt = this.waitEndsAt
     this.answerDueAt = addMs(startedAt, isTry ? requestTimeoutMs : 0)
+    this.hasSignal = signal !== undefined
     this.#maxJitterMs = Math.min(MAX_JITTER_MS, waitMs * MAX_JITTER_SHARE_OF_WAIT)
   }
 

@@ -56,7 +56,10 @@ export async function acquire(
         continue
       }
       if (outcome.type === 'granted') {
-        if (!outcome.lease.loss) return outcome.lease
+        if (!outcome.lease.loss) {
+          acquisition.leaveLocalQueue('granted')
+          return outcome.lease
+        }
         // The lease was lost between the grant and now, because the process was paused or the
         // client was closed. Release it instead of returning it to the caller.
         void outcome.lease.release()

@@ -186,11 +186,6 @@ describe.each(['wait', 'signal'] as const)('callers give up by %s under overload
     return servedCounts.map((count) => count / totalCount)
   }
 
-  test('without a limit, the busiest replica starves, as the guarantees warn', async () => {
-    const [busiest] = await measureShares(Infinity)
-    expect(busiest).toBeLessThan(0.05)
-  })
-
   test.each([8, 32])('with a limit of %i, no replica starves', async (maxWaiters) => {
     expect(Math.min(...(await measureShares(maxWaiters)))).toBeGreaterThan(0.2)
   })

@@ -1,0 +1,154 @@
+/**
+ * Decides which callers of an overloaded lock get a waiter slot, and how many slots there are.
+ *
+ * In plain FIFO order, a slot goes to a caller that is about to give up. That caller loses to the
+ * callers of less busy clients, or leaves just as it is granted the lock, which then stays idle. So
+ * once callers keep giving up while the lock changes hands, two rules apply:
+ *
+ * 1. A caller needs enough time left to get through the server's queue.
+ * 2. While not even a new caller has enough, the client has fewer slots. Many clients can fill the
+ *    server's queue without any local waiter. The slots follow TCP's additive increase and
+ *    multiplicative decrease (Chiu and Jain, 1989), under which clients converge on equal shares.
+ */
+import type { TimeoutInstant } from '../../runtime/instant.ts'
+import { addMs, DISTANT_PAST, earliest, msBetween, NEVER } from '../../runtime/instant.ts'
+import type { CallDeadline } from '../request/call-deadline.ts'
+
+/**
+ * How much a wait may exceed the last one. With less, many clients take longer to reach equal
+ * shares. With more, a client leaves too much of the queue to one that has no timeouts yet.
+ */
+const HEADROOM = 1.25
+/** With one slot, a caller that is bound to give up would keep the next one from asking in time. */
+const MIN_SLOTS = 2
+/**
+ * What each late caller takes from the slots, so that a round of them halves the number, and what a
+ * round of timely callers adds. A larger step makes the shares of many clients swing.
+ */
+const SLOT_STEP = 1 / 2
+/** A give-up counts for this many times its wait, which bridges the gaps in a client with few calls. */
+const MEMORY_IN_WAITS = 3
+
+/** A caller that waits for a waiter slot, or has one. */
+export interface Applicant {
+  readonly callDeadline: CallDeadline
+  /** When it got its slot. */
+  readonly admittedAt: TimeoutInstant | undefined
+  /** Reads the holders, which the queue then passes to `recordHolder`. */
+  lookUpHolders(): Promise<unknown>
+}
+
+/** The end of a caller's wait. */
+export interface Departure {
+  readonly caller: Applicant
+  /** The number of callers with a slot, before this one leaves. */
+  readonly usedSlots: number
+  readonly now: TimeoutInstant
+}
+
+/** What one client has learned about one name, from its first give-up until give-ups stop. */
+export class AdmissionControl {
+  /** Whether callers have been giving up for a whole wait, while the lock changed hands. */
+  #isActive = false
+  #slots = Infinity
+  /** The time that a caller needs to get through the server's queue. */
+  #neededMs = 0
+  /** The longest recent wait that has ended in a give-up. */
+  #patienceMs = 0
+  #hasAborts = false
+  #lastGiveUpAt: TimeoutInstant = DISTANT_PAST
+  #firstHandoverAt: TimeoutInstant = NEVER
+  #lastHandoverAt: TimeoutInstant = DISTANT_PAST
+  #holderToken: number | undefined
+
+  /** How many callers may be admitted. */
+  get slots(): number {
+    return Math.floor(this.#slots)
+  }
+
+  /** Whether give-ups have stopped, so that the queue can go back to plain FIFO order. */
+  isOver(now: TimeoutInstant): boolean {
+    return this.#recallPatienceMs(now) < 0
+  }
+
+  hasEnoughTime(caller: Applicant, now: TimeoutInstant): boolean {
+    const waitedMs = msBetween(caller.callDeadline.startedAt, now)
+    return !this.#isActive || this.#predictPatienceMs(caller, now) - waitedMs >= this.#neededMs
+  }
+
+  /**
+   * Returns when a caller's signal will have outlasted those of the others, or `NEVER` if only its
+   * `wait` matters. A signal does not reveal its deadline, so until then it counts as one of theirs.
+   */
+  getSignalOutlastsAt({ callDeadline }: Applicant, now: TimeoutInstant): TimeoutInstant {
+    if (!callDeadline.hasSignal || !this.#hasAborts) return NEVER
+    const outlastsAt = addMs(callDeadline.startedAt, HEADROOM * this.#patienceMs)
+    return now < outlastsAt && outlastsAt < callDeadline.waitEndsAt ? outlastsAt : NEVER
+  }
+
+  /** Adds a slot for a patient caller, which must not lose its turn because others give up. */
+  recordArrival(caller: Applicant, now: TimeoutInstant): void {
+    if (this.#predictPatienceMs(caller, now) > HEADROOM * this.#patienceMs) this.#slots += 1
+  }
+
+  recordGrant(departure: Departure): void {
+    this.#recordHandover(departure.now)
+    this.#neededMs = getNeededMs(departure)
+    if (!this.#shrinkIfLate(departure)) this.#slots += SLOT_STEP / this.#slots
+  }
+
+  /** Records that a caller's `wait` has ended, or that its signal has aborted. */
+  recordGiveUp(departure: Departure, isAborted: boolean): void {
+    const { caller, now } = departure
+    const { startedAt } = caller.callDeadline
+    this.#patienceMs = Math.max(this.#recallPatienceMs(now), msBetween(startedAt, now))
+    this.#lastGiveUpAt = now
+    this.#hasAborts ||= isAborted
+    if (this.#lastHandoverAt > startedAt) {
+      this.#isActive ||= msBetween(this.#firstHandoverAt, now) >= this.#patienceMs
+    } else if (!this.#isActive) {
+      // Without a grant, only the holders tell overload from a slow holder or an outage. If the
+      // look-up fails, the next give-up repeats it.
+      caller.lookUpHolders().catch(() => {})
+    }
+    this.#neededMs = Math.max(this.#neededMs, getNeededMs(departure))
+    this.#shrinkIfLate(departure)
+  }
+
+  /** Records the fencing token of the newest holder. Its age would depend on clocks on etcd. */
+  recordHolder(fencingToken: number, now: TimeoutInstant): void {
+    if (fencingToken > (this.#holderToken ?? Infinity)) this.#recordHandover(now)
+    this.#holderToken = fencingToken
+  }
+
+  #recordHandover(now: TimeoutInstant): void {
+    this.#firstHandoverAt = earliest(this.#firstHandoverAt, now)
+    this.#lastHandoverAt = now
+  }
+
+  /** A caller is late if it would lack the time for its own wait on the server, even as a new one. */
+  #shrinkIfLate(departure: Departure): boolean {
+    const { caller, usedSlots, now } = departure
+    const isLate = getNeededMs(departure) > this.#predictPatienceMs(caller, now)
+    if (!this.#isActive || !isLate) return false
+    this.#slots = Math.max(MIN_SLOTS, Math.min(this.#slots - SLOT_STEP, usedSlots))
+    return true
+  }
+
+  /** Returns how long a caller is expected to wait in total. */
+  #predictPatienceMs(caller: Applicant, now: TimeoutInstant): number {
+    const { startedAt, waitEndsAt } = caller.callDeadline
+    const mayAbortFirst = this.getSignalOutlastsAt(caller, now) < NEVER
+    return mayAbortFirst ? this.#patienceMs : msBetween(startedAt, waitEndsAt)
+  }
+
+  /** Lets the longest wait fade, so that neither an early abort nor one long wait prevails. */
+  #recallPatienceMs(now: TimeoutInstant): number {
+    return this.#patienceMs - msBetween(this.#lastGiveUpAt, now) / MEMORY_IN_WAITS
+  }
+}
+
+/** Returns how much time the next caller needs, judging by how long this one has had its slot. */
+function getNeededMs({ caller, now }: Departure): number {
+  return HEADROOM * msBetween(caller.admittedAt ?? now, now)
+}
