@@ -11,9 +11,9 @@ export const flowControlMutants: readonly Mutant[] = [
     description: 'the newest local waiter is admitted first',
     patches: [
       {
-        file: LOCAL_QUEUE,
-        find: 'fifo.push({ waiter, onAdmitted }, 0)',
-        replace: 'fifo.push({ waiter, onAdmitted }, -nodes.size)',
+        file: 'core/wait/local-waiters.ts',
+        find: 'this.#line.push(place, 0)',
+        replace: 'this.#line.push(place, -this.#nodes.size)',
       },
     ],
     maxSeeds: 600,
@@ -24,8 +24,9 @@ export const flowControlMutants: readonly Mutant[] = [
     patches: [
       {
         file: LOCAL_QUEUE,
-        find: 'if (!next) return\n',
-        replace: 'if (!next || waiter.fencingToken === 0) return\n',
+        find: 'const wasFull = this.isFull\n',
+        replace:
+          'if (waiter.fencingToken === 0) return void this.#admitted.splice(index, 1)\nconst wasFull = this.isFull\n',
       },
     ],
     maxSeeds: 600,
@@ -37,7 +38,7 @@ export const flowControlMutants: readonly Mutant[] = [
     patches: [
       {
         file: LOCAL_QUEUE,
-        find: 'if (index < 0) return this.#removeLocal(waiter)',
+        find: 'if (index < 0) return this.#local?.remove(waiter)',
         replace: 'if (index < 0) return',
       },
     ],
@@ -49,8 +50,8 @@ export const flowControlMutants: readonly Mutant[] = [
     patches: [
       {
         file: LOCAL_QUEUE,
-        find: 'this.#admitted.length >= this.#limit',
-        replace: 'this.#admitted.length > this.#limit',
+        find: 'this.#admitted.length >= Math.min(',
+        replace: 'this.#admitted.length > Math.min(',
       },
     ],
     maxSeeds: 600,
@@ -61,7 +62,7 @@ export const flowControlMutants: readonly Mutant[] = [
     patches: [
       {
         file: LOCAL_QUEUE,
-        find: 'if (this.localCount === 0 && !this.#hasResumingCaller) return false',
+        find: 'if (!this.#local?.firstInLine && !this.#hasResumingCaller) return false',
         replace: 'if (this.localCount >= 0) return false',
       },
     ],
