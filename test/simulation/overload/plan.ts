@@ -63,6 +63,8 @@ interface Load {
   readonly patienceMs: number
   readonly timesCapacity: number
   readonly durationMs: number
+  /** Whether the last callers release at once, so that the queue drains while skipped ones wait. */
+  readonly endsAbruptly: boolean
 }
 
 export function generateOverloadPlan(seed: number): Plan {
@@ -71,7 +73,7 @@ export function generateOverloadPlan(seed: number): Plan {
   const base = server.generateBasePlan(Math.floor(seed / SERVERS.length))
   const random = new Random(seed, STREAM_ID)
   const roundTripMs = 2 * (base.network.delayMs + base.network.jitterMs)
-  const load = generateLoad(random, roundTripMs)
+  const load = generateLoad(seed, random, roundTripMs)
   const features = new Set(chooseFaults(random, server, base))
   const isCalm = features.has('calm')
   const swarm: Swarm = {
@@ -101,7 +103,7 @@ export function generateOverloadPlan(seed: number): Plan {
   }
 }
 
-function generateLoad(random: Random, roundTripMs: number): Load {
+function generateLoad(seed: number, random: Random, roundTripMs: number): Load {
   // With the longest holds, a skipped caller can outlast the client's own timeouts.
   const serviceMs = roundTripMs * random.pick([4, 4, 10, 50])
   const patienceMs = serviceMs * random.between(8, 16)
@@ -118,6 +120,7 @@ function generateLoad(random: Random, roundTripMs: number): Load {
     patienceMs,
     timesCapacity: random.pick([2, 3, 4, 6]),
     durationMs: patienceMs * random.between(5, 8),
+    endsAbruptly: new Random(seed, STREAM_ID, 1).chance(0.5),
   }
 }
 
@@ -163,7 +166,7 @@ function generateProcesses(swarm: Swarm, load: Load): ProcessPlan[] {
       startAtMs: features.has('calm') ? CALM_START_MS : 0,
       drift: random.pick([-DRIFT, DRIFT]),
       claimTimeoutMs: ttlMs * random.pick([0.5, 1]),
-      waiterTtlMs: 3 * ttlMs,
+      waiterTtlMs: ttlMs,
       // As with the defaults, a waiter polls more often than this, so only an outage is silent.
       requestTimeoutMs: Math.max(base.processes[0]!.requestTimeoutMs, ttlMs),
       waiterSlotsPerName: random.pick([1, 2, 4, 4, 8, 8, 32]),
@@ -193,6 +196,7 @@ function generateTask(swarm: Swarm, load: Load, process: string, gapMs: number):
   const createPatience: CallerKind = isRare
     ? RARE_CALLERS[random.pick(load.rareCallers)]
     : COMMON_CALLERS[random.pick(load.commonCallers)]
+  const isQuick = load.endsAbruptly && gapMs > load.durationMs - load.patienceMs
   const task: TaskPlan = {
     ...createPatience(load.patienceMs, random),
     gapMs,
@@ -201,7 +205,7 @@ function generateTask(swarm: Swarm, load: Load, process: string, gapMs: number):
     permits: 1,
     ttlMs,
     marginMs: 0.03 * ttlMs,
-    holdMs: load.serviceMs * random.between(0.5, 1.2),
+    holdMs: (isQuick ? 0 : load.serviceMs) * random.between(0.5, 1.2),
     accesses: 0,
     thinkMs: 0,
     assertsHeld: true,
