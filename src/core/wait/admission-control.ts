@@ -111,7 +111,11 @@ export class AdmissionControl {
       // look-up fails, the next give-up repeats it.
       caller.lookUpHolders().catch(() => {})
     }
-    this.#neededMs = Math.max(this.#neededMs, getNeededMs(departure))
+    if (caller.admittedAt === undefined) return
+    // Among callers that churn, a lucky one is granted the lock after a short wait. So each give-up
+    // raises the estimate, or those grants would keep it too low.
+    const raisedMs = HEADROOM * Math.min(this.#neededMs, this.#patienceMs)
+    this.#neededMs = Math.max(raisedMs, getNeededMs(departure))
     this.#shrinkIfLate(departure)
   }
 

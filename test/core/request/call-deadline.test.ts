@@ -3,8 +3,8 @@ import { expect, test } from 'vitest'
 import type { LockBusyError } from '../../../src/errors.ts'
 import type { Locks } from '../../../src/locks.ts'
 import { createWorld, trackOutcome } from '../../harness/helpers/world.ts'
-import type { LockCall } from '../overload.ts'
-import { overload, WAIT_MS } from '../overload.ts'
+import type { LockCall } from '../../harness/overload.ts'
+import { overload, WAIT_MS } from '../../harness/overload.ts'
 import { countOutcomes, createSlowServer } from '../slow-server.ts'
 
 /** The rounding error of a sum of simulated times. */

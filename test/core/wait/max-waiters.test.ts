@@ -4,7 +4,7 @@ import { BackendError } from '../../../src/errors.ts'
 import type { Locks } from '../../../src/locks.ts'
 import { interceptCommands } from '../../harness/helpers/commands.ts'
 import { collectEvents, createWorld, trackOutcome } from '../../harness/helpers/world.ts'
-import { overload } from '../overload.ts'
+import { overload } from '../../harness/overload.ts'
 import { countOutcomes, createSlowServer } from '../slow-server.ts'
 
 const work = (): void => {}

@@ -1,14 +1,18 @@
-/** Offers one name more calls than it can serve, from three replicas, in simulated time. */
+/** Offers one name more calls than it can serve, from several replicas, in simulated time. */
+import { memoryBackend } from '../../src/backends/memory/index.ts'
 import type { Backend, Command } from '../../src/contract.ts'
 import type { AcquireOptions } from '../../src/core/request/options.ts'
 import type { Locks } from '../../src/locks.ts'
+import type { SimulatedRuntime, SimulatedTime } from '../../src/testing/simulated.ts'
+import { simulatedTime } from '../../src/testing/simulated.ts'
 import { getErrorCode } from '../../src/util/error-info.ts'
-import { createWorld } from '../harness/helpers/world.ts'
+import type { TestOptions } from './connect.ts'
+import { connect } from './connect.ts'
 
 export const WAIT_MS = 2000
 const ONE_WAY_MS = 2.5
 const WORK_MS = 20
-const REPLICA_COUNT = 3
+const EQUAL_TURNS = [0, 1, 2]
 /** The first timeouts are a transient, so the measurement starts after them. */
 const WARM_UP_MS = WAIT_MS + 500
 const MEASURED_MS = 3000
@@ -40,22 +44,32 @@ interface Load {
   readonly options?: AcquireOptions
   /** The replicas that get the calls, in turns. One that is listed twice gets twice the calls. */
   readonly turns?: readonly number[]
+  readonly warmUpMs?: number
+  readonly measuredMs?: number
+}
+
+export interface Replicas {
+  readonly time: SimulatedTime
+  readonly runtime: SimulatedRuntime
+  readonly replicas: readonly Locks[]
+  /** The commands of all replicas. */
+  readonly commands: Command[]
+  /** The work of one call under the lock. */
+  readonly work: () => Promise<void>
+  /** `AbortSignal.timeout`, in simulated time. Its reason is `'timeout'`. */
+  readonly timeout: (ms: number) => AbortSignal
 }
 
 export async function overload(call: LockCall, load: Load): Promise<OverloadResult> {
   const callsPerMs = await measureCapacity(call)
-  const { time, runtime, replicas, work, commands } = createReplicas()
+  const { turns = EQUAL_TURNS, warmUpMs = WARM_UP_MS, measuredMs = MEASURED_MS } = load
+  const { time, runtime, replicas, work, commands, timeout } = createReplicas(new Set(turns).size)
   const lastFinished = replicas.map(() => -1)
   const servedCounts = replicas.map(() => 0)
-  const turns = load.turns ?? [...replicas.keys()]
   let overtakenCount = 0
   const failedAfterMs: number[] = []
-  const createDeadline = (): AcquireOptions => {
-    if (load.givesUpBy === 'wait') return { wait: WAIT_MS }
-    const controller = new AbortController()
-    runtime.after(WAIT_MS, () => controller.abort('timeout'))
-    return { signal: controller.signal }
-  }
+  const createDeadline = (): AcquireOptions =>
+    load.givesUpBy === 'wait' ? { wait: WAIT_MS } : { signal: timeout(WAIT_MS) }
   const arrive = (index: number): void => {
     const startedAt = runtime.monotonicMs()
     // Calls are spread in turns, as by a load balancer. Random spreading would act like jitter.
@@ -75,41 +89,44 @@ export async function overload(call: LockCall, load: Load): Promise<OverloadResu
     runtime.after(gapMs, () => arrive(index + 1))
   }
   arrive(0)
-  await time.advance(WARM_UP_MS)
+  await time.advance(warmUpMs)
   servedCounts.fill(0)
   commands.length = 0
-  await time.advance(MEASURED_MS)
+  await time.advance(measuredMs)
   const inspectCount = commands.filter(({ op }) => op === 'inspect').length
   return {
-    goodputShare: servedCounts.reduce((sum, count) => sum + count) / MEASURED_MS / callsPerMs,
+    goodputShare: servedCounts.reduce((sum, count) => sum + count) / measuredMs / callsPerMs,
     servedCounts,
     overtakenCount,
     failedAfterMs,
-    inspectsPerSecond: (1000 * inspectCount) / MEASURED_MS / REPLICA_COUNT,
+    inspectsPerSecond: (1000 * inspectCount) / measuredMs / replicas.length,
   }
 }
 
 /** Returns the calls per millisecond that the lock serves if no caller gives up. */
 async function measureCapacity(call: LockCall): Promise<number> {
-  const { time, runtime, replicas, work } = createReplicas()
+  const { time, runtime, replicas, work } = createReplicas(EQUAL_TURNS.length)
   const startedAt = runtime.monotonicMs()
   const calls: Promise<void>[] = []
   for (let index = 0; index < 240; index += 1) {
-    calls.push(call(replicas[index % REPLICA_COUNT]!, {}, work, index))
+    calls.push(call(replicas[index % replicas.length]!, {}, work, index))
     await time.advance(1)
   }
   await time.runUntilSettled(Promise.all(calls))
   return calls.length / (runtime.monotonicMs() - startedAt)
 }
 
-function createReplicas() {
-  const { time, runtime, createProcess } = createWorld()
+/** Connects replicas to one backend in memory, with a round trip of 5 ms. */
+export function createReplicas(count: number, options: TestOptions = {}): Replicas {
+  const time = simulatedTime()
+  const backend = memoryBackend({ clocks: time.runtime() })
+  const runtime = time.runtime()
   const sleep = (ms: number): Promise<void> =>
     new Promise((resolve) => void runtime.after(ms, resolve))
   const commands: Command[] = []
   /** Delays commands, replies and events. A handover waits for all three. */
-  const wrap = (backend: Backend): Backend => ({
-    ...backend,
+  const createLink = (): Backend => ({
+    kind: backend.kind,
     execute(batch) {
       commands.push(...batch)
       const replies = sleep(ONE_WAY_MS)
@@ -119,7 +136,19 @@ function createReplicas() {
     },
     subscribe: (listener) =>
       backend.subscribe((event) => void runtime.after(ONE_WAY_MS, () => listener(event))),
+    list: (prefixes, maxWaiters) => backend.list(prefixes, maxWaiters),
+    diagnose: () => backend.diagnose(),
+    close: () => backend.close(),
   })
-  const replicas = Array.from({ length: REPLICA_COUNT }, () => createProcess({ wrap }).locks)
-  return { time, runtime, replicas, commands, work: () => sleep(WORK_MS) }
+  // Long waits are the purpose here, so their warnings say nothing.
+  const logger = { warn(): void {}, debug(): void {} }
+  const replicas = Array.from({ length: count }, () =>
+    connect(createLink(), { runtime: time.runtime(), logger, ...options }),
+  )
+  const timeout = (ms: number): AbortSignal => {
+    const controller = new AbortController()
+    runtime.after(ms, () => controller.abort('timeout'))
+    return controller.signal
+  }
+  return { time, runtime, replicas, commands, timeout, work: () => sleep(WORK_MS) }
 }

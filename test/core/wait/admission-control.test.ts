@@ -1,0 +1,195 @@
+/** Once callers keep giving up on a moving queue, waiter slots go to those with enough time left. */
+import { describe, expect, test } from 'vitest'
+import type { AcquireOptions } from '../../../src/core/request/options.ts'
+import { AdmissionControl } from '../../../src/core/wait/admission-control.ts'
+import { CallDeadline } from '../../../src/core/request/call-deadline.ts'
+import { toInstant } from '../../../src/runtime/instant.ts'
+import { trackOutcome } from '../../harness/helpers/world.ts'
+import { createReplicas, overload, WAIT_MS } from '../../harness/overload.ts'
+
+/** A lock serves this many calls in one wait. Its holds are long, so that few calls overload it. */
+const CALLS_PER_WAIT = 20
+
+/** One client, whose floods have four times the calls that its lock can serve. */
+function createFloodedClient(givesUpBy: 'wait' | 'signal', waitMs = 10_000) {
+  const { time, runtime, replicas, timeout } = createReplicas(2, { waiterTtlMs: 2000 })
+  const [locks, peer] = [replicas[0]!, replicas[1]!]
+  const holdMs = waitMs / CALLS_PER_WAIT
+  const sleep = (ms: number) => new Promise<void>((resolve) => void runtime.after(ms, resolve))
+  /** The numbers of the served calls. */
+  const served: number[] = []
+  let callCount = 0
+  const call = (options: AcquireOptions, names: string[] = ['a']) => {
+    const number = callCount++
+    const work = () => (served.push(number), sleep(holdMs))
+    const target =
+      names.length > 1 ? locks.run(names, options, work) : locks.run('a', options, work)
+    return Object.assign(trackOutcome(target), { number })
+  }
+  const flood = async (waits: number, signal?: AbortSignal) => {
+    const calls = []
+    for (let index = 0; index < 4 * CALLS_PER_WAIT * waits; index += 1) {
+      calls.push(
+        call(givesUpBy === 'wait' ? { wait: waitMs } : { signal: signal ?? timeout(waitMs) }),
+      )
+      await time.advance(holdMs / 4)
+    }
+    return calls
+  }
+  /** The number of the client's waiters on the server. */
+  const countQueued = async () =>
+    (await time.runUntilSettled(peer.admin.inspect('a')))?.waiterCount ?? 0
+  const isInOrder = () => served.every((number, index) => number > (served[index - 1] ?? -1))
+  return { time, locks, peer, waitMs, served, call, flood, countQueued, isInOrder, timeout }
+}
+
+describe.each(['wait', 'signal'] as const)('if callers give up by %s', (givesUpBy) => {
+  test('the busiest replica gets its share, and the lock stays busy', async () => {
+    const result = await overload((locks, options, work) => locks.run('a', options, work), {
+      timesCapacity: 6,
+      givesUpBy,
+      turns: [0, 1, 0, 2],
+      warmUpMs: 5 * WAIT_MS,
+    })
+    const equalCount = result.servedCounts.reduce((sum, count) => sum + count) / 3
+    expect(Math.min(...result.servedCounts)).toBeGreaterThan(equalCount / 2)
+    expect(result.goodputShare).toBeGreaterThanOrEqual(0.9)
+    expect(result.overtakenCount).toBe(0)
+    expect(Math.min(...result.failedAfterMs)).toBeCloseTo(WAIT_MS)
+  })
+
+  test('the client queues no more callers than the lock serves in a wait', async () => {
+    const { flood, countQueued, isInOrder } = createFloodedClient(givesUpBy)
+    await flood(1.5)
+    expect(await countQueued()).toBeGreaterThanOrEqual(31)
+    await flood(4)
+    expect(await countQueued()).toBeLessThanOrEqual(CALLS_PER_WAIT)
+    expect(isInOrder()).toBe(true)
+  })
+
+  test('no caller is skipped behind a holder that keeps the lock', async () => {
+    const { time, peer, flood, served } = createFloodedClient(givesUpBy)
+    const holder = await time.runUntilSettled(peer.acquire('a'))
+    const calls = await flood(5)
+    const waiting = calls.filter(({ settled }) => !settled).map(({ number }) => number)
+    await time.runUntilSettled(holder.release())
+    await time.advance(100)
+    expect(waiting.slice(0, 3)).toContain(served[0])
+  })
+
+  test('a caller with neither a wait nor a signal is never skipped', async () => {
+    const { call, flood, isInOrder } = createFloodedClient(givesUpBy)
+    await flood(4)
+    const calls = [call({}), call({ wait: Infinity }), call({}, ['a', 'b'])]
+    await flood(2)
+    for (const each of calls) expect(each).toEqual({ settled: true, number: each.number })
+    expect(isInOrder()).toBe(true)
+  })
+
+  test('a patient burst gets the slots that the overload had taken away', async () => {
+    const { time, call, flood, waitMs, countQueued } = createFloodedClient(givesUpBy)
+    await flood(5)
+    const burst = Array.from({ length: 40 }, () => call({ wait: 5 * waitMs }))
+    await time.advance(100)
+    expect(await countQueued()).toBeGreaterThanOrEqual(31)
+    await time.advance(5 * waitMs)
+    expect(burst.filter(({ settled, error }) => !settled || error)).toEqual([])
+  })
+
+  test('close ends the skipped callers too', async () => {
+    const { time, locks, flood } = createFloodedClient(givesUpBy)
+    const waiting = (await flood(4)).filter(({ settled }) => !settled)
+    await time.runUntilSettled(locks.close())
+    expect(waiting.filter(({ settled }) => !settled)).toEqual([])
+  })
+})
+
+test('a signal that outlasts the others is served, during the overload and after it', async () => {
+  const { time, call, flood, waitMs } = createFloodedClient('signal')
+  const { signal } = new AbortController()
+  await flood(4)
+  const during = call({ signal })
+  await flood(3)
+  expect(during).toEqual({ settled: true, number: during.number })
+  const atEnd = call({ signal })
+  await flood(0.5)
+  await time.advance(2 * waitMs)
+  expect(atEnd).toEqual({ settled: true, number: atEnd.number })
+})
+
+test('signals keep their order again after the overload, even if the queue never empties', async () => {
+  const { time, call, flood, waitMs, served } = createFloodedClient('signal')
+  await flood(4)
+  for (let index = 0; index < 7 * CALLS_PER_WAIT; index += 1) call({})
+  await time.advance(6 * waitMs)
+  const calls = [call({ signal: new AbortController().signal }), call({})]
+  await time.advance(4 * waitMs)
+  expect(served.slice(-2)).toEqual(calls.map(({ number }) => number))
+})
+
+describe('if only skipped callers are left', () => {
+  /** The other callers leave at once, and the lock becomes free. */
+  async function leaveSkippedCaller(waitMs: number) {
+    const client = createFloodedClient('signal', waitMs)
+    await client.flood(4)
+    const skipped = client.call({ signal: new AbortController().signal })
+    const others = new AbortController()
+    await client.flood(0.5, others.signal)
+    others.abort()
+    await client.time.advance(0.7 * waitMs)
+    expect([skipped.settled, await client.countQueued()]).toEqual([false, 0])
+    return { ...client, skipped }
+  }
+
+  test('a try gets the lock', async () => {
+    const { time, locks } = await leaveSkippedCaller(10_000)
+    expect(await time.runUntilSettled(locks.tryAcquire('a'))).toBeDefined()
+  })
+
+  test('they do not take the silence of their client for an outage', async () => {
+    const { time, skipped } = await leaveSkippedCaller(20_000)
+    await time.advance(10_000)
+    expect(skipped).toEqual({ settled: true, number: skipped.number })
+  })
+})
+
+test('a signal keeps its place among callers that give up only by their wait', async () => {
+  const { call, flood, isInOrder, served } = createFloodedClient('wait')
+  await flood(4)
+  const patient = call({ signal: new AbortController().signal })
+  await flood(3)
+  expect(served).toContain(patient.number)
+  expect(isInOrder()).toBe(true)
+})
+
+test('callers that abort early do not make the other signals look long', async () => {
+  const { call, flood, isInOrder, timeout, waitMs } = createFloodedClient('signal')
+  for (let index = 0; index < 60; index += 1) {
+    await flood(0.1)
+    call({ signal: timeout(waitMs / 50) })
+  }
+  expect(isInOrder()).toBe(true)
+})
+
+test('one lucky grant does not outweigh the callers that give up in their slots', () => {
+  const control = new AdmissionControl()
+  /** A caller with a wait of 2 s, which has waited this long, and has had a slot for `slotMs`. */
+  const createDeparture = (nowMs: number, waitedMs: number, slotMs: number) => {
+    const limits = { waitMs: 2000, isTry: false, signal: undefined }
+    const caller = {
+      callDeadline: new CallDeadline(toInstant(nowMs - waitedMs), limits, 5000),
+      admittedAt: toInstant<'timeout'>(nowMs - slotMs),
+      lookUpHolders: async () => {},
+    }
+    return { caller, usedSlots: 32, now: toInstant<'timeout'>(nowMs) }
+  }
+  for (const nowMs of [2000, 3000, 4000]) {
+    control.recordGrant(createDeparture(nowMs, 1990, 100))
+    control.recordGiveUp(createDeparture(nowMs, 2000, 100), false)
+  }
+  const { caller, now } = createDeparture(4000, 1000, 0)
+  expect(control.hasEnoughTime(caller, now)).toBe(true)
+  for (let count = 0; count < 12; count += 1)
+    control.recordGiveUp(createDeparture(4000, 2000, 100), false)
+  expect(control.hasEnoughTime(caller, now)).toBe(false)
+})
