@@ -1,7 +1,7 @@
 /**
  * Measures how far each backend goes. bench/growth/README.md explains the results.
  *
- * `npm run bench -- growth [PART …] [SERVER …] [--quick] [--write]`
+ * `npm run bench -- growth [PART …] [SERVER …] [--quick] [--write] [--simulated]`
  *
  * - `goodput`: the calls that one lock serves at 2, 6 and 12 times its capacity, and how evenly
  *   its replicas share them, beside `maxWaiters` and the first release. Needs Go and git's history.
@@ -14,6 +14,7 @@
  *
  * `--quick` measures one short point of each line, which only shows that it works. `--write`
  * replaces the measured parts in bench/results/ and in the documentation, and keeps the others.
+ * `--simulated` only prints the goodput of the defaults on simulated time, and needs no server.
  */
 import { join } from 'node:path'
 import { parseScriptArgs } from '../../test/harness/processes/parse-script-args.ts'
@@ -28,6 +29,7 @@ import { PARTS } from './dimensions.ts'
 import { measureGoodput } from './goodput.ts'
 import { formatGrowthTable, writeGrowthPage } from './page.ts'
 import type { GrowthResult } from './results.ts'
+import { formatSimulatedGoodput } from './simulated.ts'
 
 const SERVERS = ['redis', 'etcd', 'postgres', 'mysql', 'mongodb'] as const
 
@@ -39,8 +41,13 @@ export async function runGrowth(args: string[]): Promise<number> {
     options: {
       quick: { type: 'boolean', default: false },
       write: { type: 'boolean', default: false },
+      simulated: { type: 'boolean', default: false },
     },
   })
+  if (options.simulated) {
+    console.log(await formatSimulatedGoodput())
+    return 0
+  }
   const known: readonly string[] = [...PARTS, ...SERVERS]
   const unknown = positionals.find((arg) => !known.includes(arg))
   const parts = select(PARTS, positionals)
