@@ -67,7 +67,7 @@ export interface JobEvent {
 export interface HoldfastEvents {
   /**
    * The caller was queued behind `ahead` others. `fencingToken` is `undefined` if it waits in this
-   * client's local queue, because the client already has 32 waiters for the name on the server.
+   * client's local queue, because the client has used all its places in the server's queue.
    */
   'holdfast:queued': LockEventFields & {
     readonly fencingToken: bigint | undefined
