@@ -28,6 +28,8 @@ const MIN_SLOTS = 2
 const SLOT_STEP = 1 / 2
 /** A give-up counts for this many times its wait, which bridges the gaps in a client with few calls. */
 const MEMORY_IN_WAITS = 3
+/** Enough that chance rarely reverses the lead, and few enough that a new kind of traffic soon does. */
+const MAX_ABORT_LEAD = 32
 
 /** A caller that waits for a waiter slot, or has one. */
 export interface Applicant {
@@ -55,7 +57,11 @@ export class AdmissionControl {
   #neededMs = 0
   /** The longest recent wait that has ended in a give-up. */
   #patienceMs = 0
-  #hasAborts = false
+  /**
+   * How many more signals have aborted lately than have outlasted that wait. Unless it is positive,
+   * they are no timeouts, but abort for reasons of their own, such as a disconnect.
+   */
+  #abortLead = 0
   #lastGiveUpAt: TimeoutInstant = DISTANT_PAST
   #firstHandoverAt: TimeoutInstant = NEVER
   #lastHandoverAt: TimeoutInstant = DISTANT_PAST
@@ -81,7 +87,7 @@ export class AdmissionControl {
    * `wait` matters. A signal does not reveal its deadline, so until then it counts as one of theirs.
    */
   getSignalOutlastsAt({ callDeadline }: Applicant, now: TimeoutInstant): TimeoutInstant {
-    if (!callDeadline.hasSignal || !this.#hasAborts) return NEVER
+    if (!callDeadline.hasSignal || this.#abortLead <= 0) return NEVER
     const outlastsAt = addMs(callDeadline.startedAt, HEADROOM * this.#patienceMs)
     return now < outlastsAt && outlastsAt < callDeadline.waitEndsAt ? outlastsAt : NEVER
   }
@@ -92,7 +98,11 @@ export class AdmissionControl {
   }
 
   recordGrant(departure: Departure): void {
-    this.#recordHandover(departure.now)
+    const { caller, now } = departure
+    const { hasSignal, startedAt } = caller.callDeadline
+    if (hasSignal && msBetween(startedAt, now) > this.#patienceMs)
+      this.#abortLead = Math.max(-MAX_ABORT_LEAD, this.#abortLead - 1)
+    this.#recordHandover(now)
     this.#neededMs = getNeededMs(departure)
     if (!this.#shrinkIfLate(departure)) this.#slots += SLOT_STEP / this.#slots
   }
@@ -103,7 +113,7 @@ export class AdmissionControl {
     const { startedAt } = caller.callDeadline
     this.#patienceMs = Math.max(this.#recallPatienceMs(now), msBetween(startedAt, now))
     this.#lastGiveUpAt = now
-    this.#hasAborts ||= isAborted
+    if (isAborted) this.#abortLead = Math.min(MAX_ABORT_LEAD, this.#abortLead + 1)
     if (this.#lastHandoverAt > startedAt) {
       this.#isActive ||= msBetween(this.#firstHandoverAt, now) >= this.#patienceMs
     } else if (!this.#isActive) {

@@ -162,20 +162,34 @@ test('a signal keeps its place among callers that give up only by their wait', a
   expect(isInOrder()).toBe(true)
 })
 
-test('callers that abort early do not make the other signals look long', async () => {
-  const { call, flood, isInOrder, timeout, waitMs } = createFloodedClient('signal')
-  for (let index = 0; index < 60; index += 1) {
-    await flood(0.1)
-    call({ signal: timeout(waitMs / 50) })
+test('signals that abort at random, as on a disconnect, leave the others in order', async () => {
+  const { time, call, isInOrder, timeout, waitMs } = createFloodedClient('signal')
+  const holdMs = waitMs / CALLS_PER_WAIT
+  for (let index = 0; index < 15; index += 1) call({})
+  for (let index = 0; index < 300; index += 1) {
+    call({ signal: new AbortController().signal })
+    if (index % 5 === 0) call({ signal: timeout((1 + (index % 12)) * holdMs) })
+    await time.advance(holdMs)
   }
   expect(isInOrder()).toBe(true)
 })
 
-test('one lucky grant does not outweigh the callers that give up in their slots', () => {
-  const control = new AdmissionControl()
-  /** A caller with a wait of 2 s, which has waited this long, and has had a slot for `slotMs`. */
-  const createDeparture = (nowMs: number, waitedMs: number, slotMs: number) => {
-    const limits = { waitMs: 2000, isTry: false, signal: undefined }
+test('a caller without enough time is served if the queue drains before it gives up', async () => {
+  const { time, call, flood, waitMs, served } = createFloodedClient('wait')
+  const others = new AbortController()
+  await flood(4)
+  for (let index = 0; index < 32; index += 1) call({ signal: others.signal })
+  await time.advance(waitMs)
+  const calls = Array.from({ length: 25 }, () => call({ wait: waitMs / 2 }))
+  others.abort()
+  await time.advance(waitMs)
+  expect(calls.filter(({ number }) => served.includes(number)).length).toBeGreaterThan(5)
+})
+
+describe('the estimates', () => {
+  /** A caller with a signal, which has waited this long in total, and this long in its slot. */
+  function createDeparture(nowMs: number, waitedMs: number, slotMs: number) {
+    const limits = { waitMs: Infinity, isTry: false, signal: new AbortController().signal }
     const caller = {
       callDeadline: new CallDeadline(toInstant(nowMs - waitedMs), limits, 5000),
       admittedAt: toInstant<'timeout'>(nowMs - slotMs),
@@ -183,13 +197,48 @@ test('one lucky grant does not outweigh the callers that give up in their slots'
     }
     return { caller, usedSlots: 32, now: toInstant<'timeout'>(nowMs) }
   }
-  for (const nowMs of [2000, 3000, 4000]) {
-    control.recordGrant(createDeparture(nowMs, 1990, 100))
-    control.recordGiveUp(createDeparture(nowMs, 2000, 100), false)
+
+  /** Signals abort after 2 s, and callers spend `slotMs` in their slots. It is now 4 s. */
+  function createActiveControl(slotMs: number) {
+    const control = new AdmissionControl()
+    for (const nowMs of [2000, 3000, 4000]) {
+      control.recordGrant(createDeparture(nowMs, nowMs === 2000 ? 0 : 1990, slotMs))
+      control.recordGiveUp(createDeparture(nowMs, 2000, slotMs), true)
+    }
+    const hasEnoughTime = (waitedMs: number) => {
+      const { caller, now } = createDeparture(4000, waitedMs, 0)
+      return control.hasEnoughTime(caller, now)
+    }
+    return { control, hasEnoughTime }
   }
-  const { caller, now } = createDeparture(4000, 1000, 0)
-  expect(control.hasEnoughTime(caller, now)).toBe(true)
-  for (let count = 0; count < 12; count += 1)
-    control.recordGiveUp(createDeparture(4000, 2000, 100), false)
-  expect(control.hasEnoughTime(caller, now)).toBe(false)
+
+  test('one lucky grant does not outweigh the callers that give up in their slots', () => {
+    const { control, hasEnoughTime } = createActiveControl(100)
+    expect(hasEnoughTime(1000)).toBe(true)
+    for (let count = 0; count < 12; count += 1)
+      control.recordGiveUp(createDeparture(4000, 2000, 100), true)
+    expect(hasEnoughTime(1000)).toBe(false)
+  })
+
+  test('one early abort does not make the other signals look long', () => {
+    const { control, hasEnoughTime } = createActiveControl(500)
+    control.recordGiveUp(createDeparture(4000, 50, 50), true)
+    expect([hasEnoughTime(1000), hasEnoughTime(1900), hasEnoughTime(2600)]).toEqual([
+      true,
+      false,
+      true,
+    ])
+  })
+
+  test('late grants take the slots down to two, and timely ones add half a slot per round', () => {
+    const { control } = createActiveControl(1900)
+    const grant = (count: number, slotMs: number) => {
+      for (let index = 0; index < count; index += 1)
+        control.recordGrant(createDeparture(4000, slotMs, slotMs))
+      return control.slots
+    }
+    expect([grant(32, 1900), grant(100, 1900), grant(4, 1000), grant(1, 1000)]).toEqual([
+      16, 2, 2, 3,
+    ])
+  })
 })
