@@ -33,8 +33,8 @@ export class CallDeadline {
   readonly answerDueAt: TimeoutInstant
   /** Whether the server has made the call wait for another caller, for any of its names. */
   isContended = false
-  /** Whether the call has a signal, which may end it at any time. */
-  readonly hasSignal: boolean
+  /** The application's signal. The names of a multi-lock get an internal one in any case. */
+  readonly signal: AbortSignal | undefined
 
   readonly #maxJitterMs: number
   #jitterMs: number | undefined
@@ -49,7 +49,7 @@ export class CallDeadline {
     this.waitEndsAt = addMs(startedAt, waitMs)
     this.endsAt = this.waitEndsAt
     this.answerDueAt = addMs(startedAt, isTry ? requestTimeoutMs : 0)
-    this.hasSignal = signal !== undefined
+    this.signal = signal
     this.#maxJitterMs = Math.min(MAX_JITTER_MS, waitMs * MAX_JITTER_SHARE_OF_WAIT)
   }
 

@@ -34,6 +34,7 @@ const MAX_ABORT_LEAD = 32
 /** A caller that waits for a waiter slot, or has one. */
 export interface Applicant {
   readonly callDeadline: CallDeadline
+  readonly isReader: boolean
   /** When it got its slot. */
   readonly admittedAt: TimeoutInstant | undefined
   /** Reads the holders, which the queue then passes to `recordHolder`. */
@@ -62,6 +63,8 @@ export class AdmissionControl {
    * they are no timeouts, but abort for reasons of their own, such as a disconnect.
    */
   #abortLead = 0
+  /** Kept for each signal, so that one that many calls share, as for a shutdown, is tested once. */
+  readonly #signalsOutlastAt = new WeakMap<AbortSignal, TimeoutInstant>()
   #lastGiveUpAt: TimeoutInstant = DISTANT_PAST
   #firstHandoverAt: TimeoutInstant = NEVER
   #lastHandoverAt: TimeoutInstant = DISTANT_PAST
@@ -78,8 +81,11 @@ export class AdmissionControl {
   }
 
   hasEnoughTime(caller: Applicant, now: TimeoutInstant): boolean {
+    if (!this.#isActive) return true
     const waitedMs = msBetween(caller.callDeadline.startedAt, now)
-    return !this.#isActive || this.#predictPatienceMs(caller, now) - waitedMs >= this.#neededMs
+    const remainingMs = this.#predictPatienceMs(caller, now) - waitedMs
+    // One slow holder inflates the estimate. Skipping is final, and would drop a patient batch.
+    return remainingMs >= this.#neededMs || this.#isPatient(remainingMs)
   }
 
   /**
@@ -87,20 +93,23 @@ export class AdmissionControl {
    * `wait` matters. A signal does not reveal its deadline, so until then it counts as one of theirs.
    */
   getSignalOutlastsAt({ callDeadline }: Applicant, now: TimeoutInstant): TimeoutInstant {
-    if (!callDeadline.hasSignal || this.#abortLead <= 0) return NEVER
-    const outlastsAt = addMs(callDeadline.startedAt, HEADROOM * this.#patienceMs)
-    return now < outlastsAt && outlastsAt < callDeadline.waitEndsAt ? outlastsAt : NEVER
+    const { signal, startedAt, waitEndsAt } = callDeadline
+    if (!signal || this.#abortLead <= 0) return NEVER
+    const outlastsAt =
+      this.#signalsOutlastAt.get(signal) ?? addMs(startedAt, HEADROOM * this.#patienceMs)
+    this.#signalsOutlastAt.set(signal, outlastsAt)
+    return now < outlastsAt && outlastsAt < waitEndsAt ? outlastsAt : NEVER
   }
 
   /** Adds a slot for a patient caller, which must not lose its turn because others give up. */
   recordArrival(caller: Applicant, now: TimeoutInstant): void {
-    if (this.#predictPatienceMs(caller, now) > HEADROOM * this.#patienceMs) this.#slots += 1
+    if (this.#isPatient(this.#predictPatienceMs(caller, now))) this.#slots += 1
   }
 
   recordGrant(departure: Departure): void {
     const { caller, now } = departure
-    const { hasSignal, startedAt } = caller.callDeadline
-    if (hasSignal && msBetween(startedAt, now) > this.#patienceMs)
+    const { signal, startedAt } = caller.callDeadline
+    if (signal && msBetween(startedAt, now) > this.#patienceMs)
       this.#abortLead = Math.max(-MAX_ABORT_LEAD, this.#abortLead - 1)
     this.#recordHandover(now)
     this.#neededMs = getNeededMs(departure)
@@ -144,9 +153,15 @@ export class AdmissionControl {
   #shrinkIfLate(departure: Departure): boolean {
     const { caller, usedSlots, now } = departure
     const isLate = getNeededMs(departure) > this.#predictPatienceMs(caller, now)
-    if (!this.#isActive || !isLate) return false
+    // Readers are granted together, so fewer slots would only make their groups smaller.
+    if (!this.#isActive || !isLate || caller.isReader) return false
     this.#slots = Math.max(MIN_SLOTS, Math.min(this.#slots - SLOT_STEP, usedSlots))
     return true
+  }
+
+  /** Whether a caller has clearly more time than those that give up have ever had. */
+  #isPatient(timeMs: number): boolean {
+    return timeMs > HEADROOM * this.#patienceMs
   }
 
   /** Returns how long a caller is expected to wait in total. */

@@ -28,7 +28,7 @@ export class LocalWaiters<Waiter extends LocalWaiter> {
   readonly nested: Set<Waiter> = new Set()
 
   readonly #timers: TimerQueue<'timeout'>
-  readonly #onRequeued: () => void
+  readonly #onRequeued: (waiter: Waiter) => void
   readonly #line = new Heap<Place<Waiter>>()
   /** In the order of the line. */
   readonly #nodes = new Map<Waiter, HeapNode<Place<Waiter>>>()
@@ -36,7 +36,7 @@ export class LocalWaiters<Waiter extends LocalWaiter> {
   readonly #skipped = new Map<Waiter, TimerHandle | undefined>()
 
   /** @param onRequeued - Called when a skipped caller is back in line. */
-  constructor(timers: TimerQueue<'timeout'>, onRequeued: () => void) {
+  constructor(timers: TimerQueue<'timeout'>, onRequeued: (waiter: Waiter) => void) {
     this.#timers = timers
     this.#onRequeued = onRequeued
   }
@@ -107,7 +107,7 @@ export class LocalWaiters<Waiter extends LocalWaiter> {
     this.#skipped.delete(place.waiter)
     this.#enqueue(place)
     place.waiter.setSkipped(false)
-    this.#onRequeued()
+    this.#onRequeued(place.waiter)
   }
 
   #enqueue(place: Place<Waiter>): void {

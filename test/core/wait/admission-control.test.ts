@@ -1,11 +1,12 @@
 /** Once callers keep giving up on a moving queue, waiter slots go to those with enough time left. */
-import { describe, expect, test } from 'vitest'
+import { describe, expect, onTestFinished, test, vi } from 'vitest'
 import type { AcquireOptions } from '../../../src/core/request/options.ts'
 import { AdmissionControl } from '../../../src/core/wait/admission-control.ts'
 import { CallDeadline } from '../../../src/core/request/call-deadline.ts'
 import { toInstant } from '../../../src/runtime/instant.ts'
 import { trackOutcome } from '../../harness/helpers/world.ts'
 import { createReplicas, overload, WAIT_MS } from '../../harness/overload.ts'
+import { countOutcomes } from '../slow-server.ts'
 
 /** A lock serves this many calls in one wait. Its holds are long, so that few calls overload it. */
 const CALLS_PER_WAIT = 20
@@ -40,7 +41,7 @@ function createFloodedClient(givesUpBy: 'wait' | 'signal', waitMs = 10_000) {
   const countQueued = async () =>
     (await time.runUntilSettled(peer.admin.inspect('a')))?.waiterCount ?? 0
   const isInOrder = () => served.every((number, index) => number > (served[index - 1] ?? -1))
-  return { time, locks, peer, waitMs, served, call, flood, countQueued, isInOrder, timeout }
+  return { time, locks, peer, waitMs, served, call, flood, countQueued, isInOrder, timeout, sleep }
 }
 
 describe.each(['wait', 'signal'] as const)('if callers give up by %s', (givesUpBy) => {
@@ -186,6 +187,49 @@ test('a caller without enough time is served if the queue drains before it gives
   expect(calls.filter(({ number }) => served.includes(number)).length).toBeGreaterThan(5)
 })
 
+test('once a shared signal has outlasted the others, its later calls keep their place', async () => {
+  const { call, flood, served } = createFloodedClient('signal')
+  const { signal } = new AbortController()
+  await flood(4)
+  call({ signal })
+  await flood(1.5)
+  const later = Array.from({ length: 5 }, () => call({ signal }).number)
+  await flood(3)
+  const firstOfLaterCalls = served.filter((number) => number >= later[0]!).slice(0, later.length)
+  expect(firstOfLaterCalls).toEqual(later)
+})
+
+test('a slow holder does not make a batch lose its turn to callers with a short wait', async () => {
+  const { time, locks, sleep } = createFloodedClient('wait')
+  const batch = countOutcomes(200, (index) =>
+    locks.run('a', { wait: '20s' }, () => sleep(index === 100 ? 10_000 : 20)),
+  )
+  for (let index = 0; index < 150; index += 1) {
+    trackOutcome(locks.run('a', { wait: 300 }, () => {}))
+    await time.advance(100)
+  }
+  await time.advance(6000)
+  expect(batch).toEqual({ ok: 200 })
+})
+
+test.each(['abort one by one', 'queue again'])(
+  'the search for a caller stays linear in a batch whose callers %s',
+  async (kind) => {
+    const { time, call, flood, timeout, waitMs } = createFloodedClient('signal')
+    await flood(4)
+    const search = vi.spyOn(AdmissionControl.prototype, 'hasEnoughTime')
+    onTestFinished(() => search.mockRestore())
+    const { signal } = new AbortController()
+    const batch = Array.from({ length: 1000 }, () =>
+      call(kind === 'queue again' ? { signal, wait: 1.4 * waitMs } : { signal: timeout(waitMs) }),
+    )
+    if (kind === 'queue again') await flood(1)
+    await time.advance(2 * waitMs)
+    expect(batch.every(({ settled }) => settled)).toBe(true)
+    expect(search.mock.calls.length).toBeLessThan(50 * batch.length)
+  },
+)
+
 describe('the estimates', () => {
   /** A caller with a signal, which has waited this long in total, and this long in its slot. */
   function createDeparture(nowMs: number, waitedMs: number, slotMs: number) {
@@ -193,6 +237,7 @@ describe('the estimates', () => {
     const caller = {
       callDeadline: new CallDeadline(toInstant(nowMs - waitedMs), limits, 5000),
       admittedAt: toInstant<'timeout'>(nowMs - slotMs),
+      isReader: false,
       lookUpHolders: async () => {},
     }
     return { caller, usedSlots: 32, now: toInstant<'timeout'>(nowMs) }
@@ -228,6 +273,15 @@ describe('the estimates', () => {
       false,
       true,
     ])
+  })
+
+  test('late readers keep their slots, because they are granted together', () => {
+    const { control } = createActiveControl(500)
+    const departure = createDeparture(4000, 1900, 1900)
+    control.recordGrant({ ...departure, caller: { ...departure.caller, isReader: true } })
+    expect(control.slots).toBe(Infinity)
+    control.recordGrant(departure)
+    expect(control.slots).toBe(32)
   })
 
   test('late grants take the slots down to two, and timely ones add half a slot per round', () => {

@@ -11,7 +11,13 @@ export const overloadMutants: readonly Mutant[] = [
   {
     name: 'skips-patient-caller',
     description: 'a caller without a signal is expected to abort like the others, and is skipped',
-    patches: [{ file: ADMISSION, find: '!callDeadline.hasSignal || ', replace: '' }],
+    patches: [
+      {
+        file: ADMISSION,
+        find: '{ signal, startedAt, waitEndsAt }',
+        replace: '{ signal = callDeadline, startedAt, waitEndsAt }',
+      },
+    ],
     ...FIXED_SEEDS,
   },
   {
@@ -23,7 +29,11 @@ export const overloadMutants: readonly Mutant[] = [
         find: 'getSignalOutlastsAt({ callDeadline }',
         replace: 'getSignalOutlastsAt({ callDeadline, options }',
       },
-      { file: ADMISSION, find: '!callDeadline.hasSignal', replace: '!options.signal' },
+      {
+        file: ADMISSION,
+        find: 'waitEndsAt } = callDeadline',
+        replace: 'waitEndsAt } = { ...callDeadline, signal: options.signal }',
+      },
     ],
     ...FIXED_SEEDS,
   },
@@ -34,7 +44,7 @@ export const overloadMutants: readonly Mutant[] = [
       {
         file: ADMISSION,
         find: 'return mayAbortFirst ?',
-        replace: 'return mayAbortFirst || (!caller.callDeadline.hasSignal && waitEndsAt < NEVER) ?',
+        replace: 'return mayAbortFirst || (!caller.callDeadline.signal && waitEndsAt < NEVER) ?',
       },
     ],
     ...FIXED_SEEDS,
