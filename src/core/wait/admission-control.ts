@@ -54,6 +54,7 @@ export class AdmissionControl {
   /** Whether callers have been giving up for a whole wait, while the lock changed hands. */
   #isActive = false
   #slots = Infinity
+  readonly #patientCallers = new Set<Applicant>()
   /** The time that a caller needs to get through the server's queue. */
   #neededMs = 0
   /** The longest recent wait that has ended in a give-up. */
@@ -72,7 +73,7 @@ export class AdmissionControl {
 
   /** How many callers may be admitted. */
   get slots(): number {
-    return Math.floor(this.#slots)
+    return Math.floor(this.#slots) + this.#patientCallers.size
   }
 
   /** Whether give-ups have stopped, so that the queue can go back to plain FIFO order. */
@@ -101,9 +102,14 @@ export class AdmissionControl {
     return now < outlastsAt && outlastsAt < waitEndsAt ? outlastsAt : NEVER
   }
 
-  /** Adds a slot for a patient caller, which must not lose its turn because others give up. */
+  /** Adds a slot while a patient caller waits, which must not suffer because others give up. */
   recordArrival(caller: Applicant, now: TimeoutInstant): void {
-    if (this.#isPatient(this.#predictPatienceMs(caller, now))) this.#slots += 1
+    if (this.#isPatient(this.#predictPatienceMs(caller, now))) this.#patientCallers.add(caller)
+  }
+
+  /** Call it for each caller that leaves, for whatever reason. */
+  forget(caller: Applicant): void {
+    this.#patientCallers.delete(caller)
   }
 
   recordGrant(departure: Departure): void {

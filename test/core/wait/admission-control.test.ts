@@ -275,6 +275,16 @@ describe('the estimates', () => {
     ])
   })
 
+  test('a patient caller adds a slot only while it waits', () => {
+    const { control } = createActiveControl(1900)
+    const slotsBefore = control.slots
+    const { caller, now } = createDeparture(4000, 3000, 0)
+    control.recordArrival(caller, now)
+    expect(control.slots).toBe(slotsBefore + 1)
+    control.forget(caller)
+    expect(control.slots).toBe(slotsBefore)
+  })
+
   test('late readers keep their slots, because they are granted together', () => {
     const { control } = createActiveControl(500)
     const departure = createDeparture(4000, 1900, 1900)
