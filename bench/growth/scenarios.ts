@@ -44,7 +44,7 @@ export interface Variant {
 }
 
 /** A lock can collapse only after its first callers have timed out. */
-const COMPARISON = { settleMs: 2 * DEADLINE_MS, loads: [2, 12] }
+const COMPARISON = { settleMs: 2 * DEADLINE_MS, loads: LOADS }
 
 export const VARIANTS: readonly Variant[] = [
   // Admission control starts only once timeouts persist, and then needs time to adapt.
