@@ -21,6 +21,10 @@ export const WAIT_ADVICE: Readonly<Partial<Record<WaitCause, string>>> = {
     'The queue is long, and the lock has just changed hands, which suggests too many callers. Shorten the work, or shed load with maxWaiters: see docs/troubleshooting.md#overloaded-lock.',
 }
 
+/** The advice of `LOCK_BUSY` for a skipped caller that knows nothing about the holder. */
+export const SKIPPED_ADVICE =
+  'It was skipped for callers with more time left, which suggests too many callers. Shorten the work, or shed load with maxWaiters: see docs/troubleshooting.md#overloaded-lock.'
+
 /** Returns the advice of `LOCK_BUSY` behind a long hold that its owner has not declared. */
 export function describeLongHold({ heldMs = 0 }: { readonly heldMs?: number }): string {
   return `It has been held for ${formatElapsed(heldMs)}, so its holder may hang: see docs/troubleshooting.md#a-lock-is-stuck.`

@@ -13,7 +13,7 @@ const CALLS_PER_WAIT = 20
 
 /** One client, whose floods have four times the calls that its lock can serve. */
 function createFloodedClient(givesUpBy: 'wait' | 'signal', waitMs = 10_000) {
-  const { time, runtime, replicas, timeout } = createReplicas(2, { waiterTtlMs: 2000 })
+  const { time, runtime, replicas, commands, timeout } = createReplicas(2, { waiterTtlMs: 2000 })
   const [locks, peer] = [replicas[0]!, replicas[1]!]
   const holdMs = waitMs / CALLS_PER_WAIT
   const sleep = (ms: number) => new Promise<void>((resolve) => void runtime.after(ms, resolve))
@@ -41,7 +41,20 @@ function createFloodedClient(givesUpBy: 'wait' | 'signal', waitMs = 10_000) {
   const countQueued = async () =>
     (await time.runUntilSettled(peer.admin.inspect('a')))?.waiterCount ?? 0
   const isInOrder = () => served.every((number, index) => number > (served[index - 1] ?? -1))
-  return { time, locks, peer, waitMs, served, call, flood, countQueued, isInOrder, timeout, sleep }
+  return {
+    time,
+    locks,
+    peer,
+    commands,
+    waitMs,
+    served,
+    call,
+    flood,
+    countQueued,
+    isInOrder,
+    timeout,
+    sleep,
+  }
 }
 
 describe.each(['wait', 'signal'] as const)('if callers give up by %s', (givesUpBy) => {
@@ -103,6 +116,19 @@ describe.each(['wait', 'signal'] as const)('if callers give up by %s', (givesUpB
     await time.runUntilSettled(locks.close())
     expect(waiting.filter(({ settled }) => !settled)).toEqual([])
   })
+})
+
+test('skipped callers do not look up the holder, and their error names the overload', async () => {
+  const { flood, commands } = createFloodedClient('wait')
+  await flood(5)
+  commands.length = 0
+  const failed = (await flood(3)).filter(({ error }) => error)
+  expect(commands.filter(({ op }) => op === 'inspect').length).toBeLessThan(failed.length / 2)
+  for (const { error } of failed)
+    expect(error).toMatchObject({
+      code: 'LOCK_BUSY',
+      message: expect.stringContaining('#overloaded-lock'),
+    })
 })
 
 test('a signal that outlasts the others is served, during the overload and after it', async () => {
