@@ -20,7 +20,7 @@ const MIN_GIVE_UPS = 2
 const ROUNDING_MS = 1
 
 /** A call that failed without reaching the server, although a later call of its client had. */
-export interface Skip {
+interface Skip {
   readonly skipped: Hold
   /** The first of those later calls, and when it reached the server. */
   readonly admitted: Hold
@@ -67,7 +67,7 @@ export function checkAdmission(
 }
 
 /** @param holds - Calls that no fault has delayed, in call order. */
-export function findSkips(holds: readonly Hold[], { events }: History): Skip[] {
+function findSkips(holds: readonly Hold[], { events }: History): Skip[] {
   const entries = groupBy(
     events.filter((event) => event.kind === 'enqueued'),
     ({ hold }) => hold ?? '',
