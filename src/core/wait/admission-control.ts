@@ -8,7 +8,7 @@
  * 1. A caller needs enough time left to get through the server's queue.
  * 2. While not even a new caller has enough, the client has fewer slots. Many clients can fill the
  *    server's queue without any local waiter. The slots follow TCP's additive increase and
- *    multiplicative decrease (Chiu and Jain, 1989), under which clients converge on equal shares.
+ *    multiplicative decrease, under which clients converge on equal shares.
  */
 import type { TimeoutInstant } from '../../runtime/instant.ts'
 import { addMs, DISTANT_PAST, earliest, msBetween, NEVER } from '../../runtime/instant.ts'
@@ -26,9 +26,9 @@ const MIN_SLOTS = 2
  * round of timely callers adds. A larger step makes the shares of many clients swing.
  */
 const SLOT_STEP = 1 / 2
-/** A give-up counts for this many times its wait, which bridges the gaps in a client with few calls. */
+/** A give-up counts for this many times its wait, which bridges the gaps in a calm client. */
 const MEMORY_IN_WAITS = 3
-/** Enough that chance rarely reverses the lead, and few enough that a new kind of traffic soon does. */
+/** Chance rarely reverses a lead of this size, and a new kind of traffic soon does. */
 const MAX_ABORT_LEAD = 32
 
 /** A caller that waits for a waiter slot, or has one. */
@@ -91,7 +91,7 @@ export class AdmissionControl {
 
   /**
    * Returns when a caller's signal will have outlasted those of the others, or `NEVER` if only its
-   * `wait` matters. A signal does not reveal its deadline, so until then it counts as one of theirs.
+   * `wait` matters. A signal does not reveal its deadline, so until then it counts as theirs.
    */
   getSignalOutlastsAt({ callDeadline }: Applicant, now: TimeoutInstant): TimeoutInstant {
     const { signal, startedAt, waitEndsAt } = callDeadline
@@ -155,7 +155,7 @@ export class AdmissionControl {
     this.#lastHandoverAt = now
   }
 
-  /** A caller is late if it would lack the time for its own wait on the server, even as a new one. */
+  /** A caller is late if even a new one like it would lack the time that it has needed. */
   #shrinkIfLate(departure: Departure): boolean {
     const { caller, usedSlots, now } = departure
     const isLate = getNeededMs(departure) > this.#predictPatienceMs(caller, now)
