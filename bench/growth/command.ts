@@ -9,7 +9,7 @@
  *   as the number of clients, waiters, permits or held locks grows.
  *
  * The default is every part on redis, etcd, postgres, mysql and mongodb, which takes about
- * 40 minutes, 30 of them for `goodput`. The benchmark runs on Linux, and starts the servers itself.
+ * 45 minutes, 33 of them for `goodput`. The benchmark runs on Linux, and starts the servers itself.
  * `npm run servers` installs them.
  *
  * `--quick` measures one short point of each line, which only shows that it works. `--write`
