@@ -131,9 +131,9 @@ export class AdmissionControl {
     if (isAborted) this.#abortLead = Math.min(MAX_ABORT_LEAD, this.#abortLead + 1)
     if (this.#lastHandoverAt > startedAt) {
       this.#isActive ||= msBetween(this.#firstHandoverAt, now) >= this.#patienceMs
-    } else if (!this.#isActive) {
-      // Without a grant, only the holders tell overload from a slow holder or an outage. If the
-      // look-up fails, the next give-up repeats it.
+    } else if (!this.#isActive && isAborted) {
+      // Without a grant, only the holders tell overload from a slow holder or an outage. A caller
+      // whose `wait` ends has looked them up already. The next abort repeats a failed look-up.
       caller.lookUpHolders().catch(() => {})
     }
     if (caller.admittedAt === undefined) return
