@@ -19,7 +19,7 @@ import type { CallDeadline } from '../request/call-deadline.ts'
  * shares. With more, a client leaves too much of the queue to one that has no timeouts yet.
  */
 const HEADROOM = 1.25
-/** With one slot, a caller that is bound to give up would keep the next one from asking in time. */
+/** With one slot, a caller that is about to time out would block a new one until it is late too. */
 const MIN_SLOTS = 2
 /**
  * What each late caller takes from the slots, so that a round of them halves the number, and what a
