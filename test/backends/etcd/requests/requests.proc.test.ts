@@ -398,3 +398,24 @@ test('detached leases leave no etcd lease behind, also after refusals and racing
       .poll(async () => (await admin.call('LeaseTimeToLive', { id })).ttl)
       .toBeLessThan(3600)
 })
+
+test('a detached renewal reads the remaining TTL only if it could shorten the lease', async () => {
+  const { token } = await connectLocks().acquire('seat', { detached: true, ttl: '10m' })
+  const { client, backend } = createBackend()
+  const locks = closeAfterTest(connect(backend, LONG_TIMEOUT))
+  const call = vi.spyOn(client, 'call')
+  const getCalls = async (operation: () => Promise<unknown>): Promise<string> => {
+    call.mockClear()
+    await operation()
+    return call.mock.calls.map(([method]) => method).join(' ')
+  }
+  for (const ttl of ['10m', '1h'] as const)
+    expect(await getCalls(() => locks.renew('seat', token, ttl))).toBe(
+      'Txn LeaseGrant Txn LeaseRevoke',
+    )
+  expect(await getCalls(() => locks.renew('seat', token, '1m'))).toBe(
+    'Txn LeaseTimeToLive LeaseGrant Txn LeaseRevoke',
+  )
+  expect((await locks.admin.inspect('seat'))?.holders[0]?.remainingMs).toBeGreaterThan(600_000)
+  expect(await getCalls(() => locks.release('seat', token))).toBe('Txn Txn LeaseRevoke')
+})
