@@ -236,7 +236,7 @@ if (benchmarks.includes('service') && hasGo)
 if (benchmarks.includes('contention'))
   for (const group of selectedGroups.filter((each) => RIVALS[each])) {
     if (group === 'redis' && !isAvailable(REDISSON))
-      console.log(`Skipping ${REDISSON}, which needs Maven and a JDK 17 or later.\n`)
+      console.log(`Skipping ${REDISSON}, which needs Maven and a JDK 25 or later, on Linux.\n`)
     const result = await measureContention(group, { rounds: getRounds(3), windowMs: WINDOW_MS })
     console.log(`${formatContentionTable([result])}\n`)
     if (options.write) writeContentionPage([result])

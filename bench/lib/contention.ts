@@ -1,10 +1,12 @@
 /** Measures the rate and the waits of callers that loop on one lock. */
+import { hostNow } from '../../test/harness/clocks/host-clock.ts'
 import type { ContentionResult } from './contention-result.ts'
 import { checkExclusion } from './exclusion.ts'
 import type { Group } from './groups.ts'
 import { GO_MUTEX, REDISSON, SYNCGUARD } from './groups.ts'
 import type { LoopResult, Sample } from './loop.ts'
 import { summarizeWaits } from './loop.ts'
+import { START_DELAY_MS } from './processes.ts'
 import { bounded, runRounds } from './rounds.ts'
 import type { Workers } from './servers.ts'
 import { MACHINE, isAvailable, withServers } from './servers.ts'
@@ -12,13 +14,12 @@ import { MACHINE, isAvailable, withServers } from './servers.ts'
 const PROCESSES = 3
 const CALLERS_PER_PROCESS = 4
 const HOLDS_MS = [0, 5, 20]
-/**
- * The windows that each lock runs before the first round. V8 and a JVM both take tens of thousands
- * of locks to reach their full speed.
- */
+/** The windows that each lock runs before the first round, so that V8 has optimized its code. */
 const WARM_UPS = 12
+/** The same for all locks of a server that has Redisson. Three JVMs compile for a minute. */
+const WARM_UPS_BESIDE_JVM = 24
 
-/** The locks that holdfast is compared with. Each one adds a minute to a run. */
+/** The locks that holdfast is compared with. Each one adds a minute or two to a run. */
 export const RIVALS: Partial<Record<Group, readonly string[]>> = {
   redis: ['redis-semaphore', 'redlock 5', SYNCGUARD, REDISSON],
   etcd: ['etcd3', GO_MUTEX],
@@ -43,19 +44,18 @@ export function measureContention(
     let turns = 0
     const measure = async (name: string, holdMs: number, ms: number): Promise<Sample> => {
       turns += 1
-      const loop = { name: `busy-${turns}`, clients: PROCESSES, holdMs, ms }
+      const loop = { name: `busy-${turns}`, holdMs, startAt: hostNow() + START_DELAY_MS, ms }
       const results = await callAll<LoopResult>(name, 'loop', loop)
       const sections = results.flatMap((result) => result.sections)
       checkExclusion(name, sections)
       return summarizeWaits(results, ms)
     }
+    const warmUps = names.includes(REDISSON) ? WARM_UPS_BESIDE_JVM : WARM_UPS
     for (const name of names) {
-      // One JVM has a client for each process of the others, so its code is compiled only once.
-      const isJvm = name === REDISSON
-      workers.set(name, await start(name, isJvm ? 1 : PROCESSES))
+      workers.set(name, await start(name, PROCESSES))
       // Separate names come first, because a process that starves would not warm up.
-      if (!isJvm) await bounded(callAll(name, 'names', { ms: windowMs / 4 }))
-      for (let left = WARM_UPS; left > 0; left -= 1) {
+      await bounded(callAll(name, 'names', { ms: windowMs / 4 }))
+      for (let left = warmUps; left > 0; left -= 1) {
         const { rate } = await bounded(measure(name, 0, windowMs))
         console.error(`${group}, contention: warming up ${name}, ${rate} locks/s`)
       }

@@ -7,18 +7,29 @@ import { home } from './home.ts'
 
 const PROJECT = fileURLToPath(new URL('../java/', import.meta.url))
 const GOAL = 'org.apache.maven.plugins:maven-dependency-plugin:3.8.1:build-classpath'
+const MIN_JDK = 25
 
-/** Whether a JDK and Maven are installed. */
+/** Whether the worker can run. Only on Linux does a JVM read the same clock as Node.js. */
 export function hasJava(): boolean {
-  return ['javac', 'mvn'].every((program) => spawnSync(program, ['--version']).status === 0)
+  if (process.platform !== 'linux' || spawnSync('mvn', ['--version']).status !== 0) return false
+  const { stdout } = spawnSync('javac', ['--version'], { encoding: 'utf8' })
+  return Number(/^javac (\d+)/.exec(stdout)?.[1]) >= MIN_JDK
 }
 
-/** Fetches the jars that pom.xml pins, and returns the arguments of `java` for Redisson's worker. */
+let classPath: string | undefined
+
+/** Returns the arguments of `java` for Redisson's worker. */
 export function prepareRedisson(): string[] {
+  classPath ??= fetchJars()
+  return ['-cp', classPath, join(PROJECT, 'FairLock.java')]
+}
+
+/** Fetches the jars that pom.xml pins, and returns their class path. */
+function fetchJars(): string {
   const classPathFile = join(home, 'class-path')
   const args = ['--batch-mode', '--quiet', GOAL, `-Dmdep.outputFile=${classPathFile}`]
   const { status, stdout } = spawnSync('mvn', args, { cwd: PROJECT, encoding: 'utf8' })
   if (status !== 0)
     throw new Error(`Maven could not fetch Redisson. Check its access to Maven Central:\n${stdout}`)
-  return ['-cp', readFileSync(classPathFile, 'utf8'), join(PROJECT, 'FairLock.java')]
+  return readFileSync(classPathFile, 'utf8')
 }

@@ -15,6 +15,8 @@ export interface Loop {
   /** The number of concurrent callers. */
   readonly count: number
   readonly holdMs: number
+  /** When the window opens, on the host's clock. All processes get the same time. */
+  readonly startAt: number
   /** The length of the window. */
   readonly ms: number
 }
@@ -42,9 +44,11 @@ export interface Sample {
 /** Runs the callers of one process. bench/go/etcd-mutex and bench/java do the same. */
 export async function runLoop(
   locker: Locker,
-  { name, count, holdMs, ms }: Loop,
+  { name, count, holdMs, startAt, ms }: Loop,
 ): Promise<LoopResult> {
-  const endAt = hostNow() + ms
+  const endAt = startAt + ms
+  // A timer can fire a millisecond early.
+  for (let now = hostNow(); now < startAt; now = hostNow()) await sleep(startAt - now)
   const grantedMs: number[] = []
   const sections: CriticalSection[] = []
   const waitingSince = new Map<number, number>()

@@ -6,6 +6,9 @@ import { WorkerProcess } from '../../test/harness/processes/worker-process.ts'
 /** A worker that takes longer to close its client is killed. */
 const CLOSE_TIMEOUT_MS = 10_000
 
+/** The time for a job to reach the workers, which then start it together. */
+export const START_DELAY_MS = 50
+
 export function median(samples: readonly number[]): number {
   const sorted = samples.filter((each) => !Number.isNaN(each)).sort((a, b) => a - b)
   return sorted[Math.floor(sorted.length / 2)] ?? Number.NaN

@@ -5,6 +5,7 @@ import { checkExclusion } from '../lib/exclusion.ts'
 import type { Group } from '../lib/groups.ts'
 import { REDISSON, SYNCGUARD } from '../lib/groups.ts'
 import { getLatency } from '../lib/latency.ts'
+import { START_DELAY_MS } from '../lib/processes.ts'
 import { bounded } from '../lib/rounds.ts'
 import type { Testbed, Workers } from '../lib/servers.ts'
 import { MACHINE, withServers } from '../lib/servers.ts'
@@ -20,8 +21,6 @@ import {
 } from './workload.ts'
 
 const LATENCY_US = ROUND_TRIP_MS * 1000
-/** The time for a job to reach the workers. */
-const START_DELAY_MS = 50
 /** How long the calls have to finish after the window. */
 const DRAIN_MS = 2000
 /** The callers of each process in the warm-up. Session-scoped locks keep their connections. */
@@ -77,7 +76,7 @@ class Service {
     const ms = Math.ceil(this.#warmUpMs / 3)
     const loop = { name: `warm-${workers[0]!.pid}`, count: 2, holdMs: 0, ms }
     await Promise.all(workers.map((worker) => worker.call('names', { count: WARM_CALLERS, ms })))
-    await Promise.all(workers.map((worker) => worker.call('loop', loop)))
+    await Promise.all(workers.map((worker) => worker.call('loop', { ...loop, startAt: hostNow() })))
     // The loops do not reach the code that serves arrivals.
     const arrivals = planArrivals({ load: WARM_LOAD, names: 1, windowMs: ms, seed: 0 })
     await Promise.all(

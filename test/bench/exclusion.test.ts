@@ -1,6 +1,7 @@
 import { expect, test } from 'vitest'
 import { checkExclusion } from '../../bench/lib/exclusion.ts'
 import { runLoop } from '../../bench/lib/loop.ts'
+import { hostNow } from '../harness/clocks/host-clock.ts'
 
 test('holders may overlap only if their names differ', () => {
   const sections = [
@@ -15,6 +16,7 @@ test('holders may overlap only if their names differ', () => {
 
 test('a loop on a lock that excludes no caller fails the check', async () => {
   const broken = { acquire() {}, release() {} }
-  const { sections } = await runLoop(broken, { name: 'a', count: 2, holdMs: 1, ms: 500 })
+  const loop = { name: 'a', count: 2, holdMs: 1, startAt: hostNow(), ms: 500 }
+  const { sections } = await runLoop(broken, loop)
   expect(() => checkExclusion('broken', sections)).toThrow("broken granted 'a'")
 })

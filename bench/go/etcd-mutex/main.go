@@ -33,7 +33,7 @@ type request struct {
 	}
 }
 
-// serviceJob is the ServiceJob of bench/service/workload.ts.
+// serviceJob is the ServiceJob of bench/service/workload.ts. The job "loop" has a StartAt too.
 type serviceJob struct {
 	StartAt, CutOffAt float64
 	Arrivals          []struct {
@@ -81,7 +81,7 @@ func (w *worker) run(r request) any {
 		return w.measureNames(r.Argument.Count, duration)
 	case "loop":
 		hold := time.Duration(r.Argument.HoldMs) * time.Millisecond
-		return w.runLoop(r.Argument.Name, r.Argument.Count, hold, duration)
+		return w.runLoop(r.Argument.Name, r.Argument.Count, hold, r.Argument.StartAt, duration)
 	case "service":
 		return w.serveArrivals(r.Argument.serviceJob)
 	case "close":
@@ -124,7 +124,9 @@ func (w *worker) measureNames(count int, duration time.Duration) float64 {
 }
 
 // runLoop returns the LoopResult of bench/lib/loop.ts.
-func (w *worker) runLoop(name string, count int, hold, window time.Duration) map[string][]any {
+func (w *worker) runLoop(
+	name string, count int, hold time.Duration, startAt float64, window time.Duration,
+) map[string][]any {
 	sessions := w.getSessions(count)
 	result := map[string][]any{"grantedMs": {}, "openMs": {}, "sections": {}}
 	var resultMutex sync.Mutex
@@ -133,7 +135,8 @@ func (w *worker) runLoop(name string, count int, hold, window time.Duration) map
 		defer resultMutex.Unlock()
 		result[kind] = append(result[kind], value)
 	}
-	endAt := hostNow() + window.Seconds()*1000
+	endAt := startAt + window.Seconds()*1000
+	time.Sleep(toDuration(startAt - hostNow()))
 	var callers sync.WaitGroup
 	for _, session := range sessions {
 		callers.Go(func() {
