@@ -23,9 +23,11 @@ const CAPACITY_MARKER = 'holdfast-capacity-'
 
 type RequestKind = Pick<LockRequest, 'weight' | 'capacity'>
 
-/** Whether a request is a reader of a read-write lock. */
+const READER: RequestKind = { weight: 1, capacity: MAX_CAPACITY }
+
+/** Whether a request is a reader of a read-write lock, or a record such as those of a job's log. */
 export function isReader({ weight, capacity }: RequestKind): boolean {
-  return weight === 1 && capacity === MAX_CAPACITY
+  return weight === READER.weight && capacity === READER.capacity
 }
 
 /** Whether a request takes the whole capacity of its queue. */
@@ -134,9 +136,14 @@ export class KeyLayout {
 
   /** Returns the key of a request. `id` must be hexadecimal, and unique within the queue. */
   getRequestKey(name: string, id: string, kind: RequestKind): Buffer {
+    return Buffer.from(this.#getKindPrefix(name, kind) + id)
+  }
+
+  /** Returns the text with which the keys of all requests of one kind start. */
+  #getKindPrefix(name: string, kind: RequestKind): string {
     const recipeMarker = isReader(kind) ? READER_MARKER : OWN_MARKER
     const marker = this.isRecipeQueue(name) ? recipeMarker : getPrivateMarker(kind)
-    return Buffer.from(`${this.#getPath(name)}/${marker}${id}`)
+    return `${this.#getPath(name)}/${marker}`
   }
 
   /**
@@ -152,10 +159,9 @@ export class KeyLayout {
     return getPrefixRange(`${this.#getPath(name)}/`)
   }
 
-  /** Returns the ranges that contain all keys in the queue of a lock, except those of readers. */
+  /** Returns the ranges that contain all keys in a queue, except those of readers. */
   getNonReaderRanges(name: string): readonly KeyRange[] {
-    const path = `${this.#getPath(name)}/`
-    return subtractRange(getPrefixRange(path), getPrefixRange(path + READER_MARKER))
+    return this.splitByKind(name, READER).slice(1)
   }
 
   /**
@@ -174,9 +180,9 @@ export class KeyLayout {
     return subtractRange(getPrefixRange(start), getPrefixRange(`${start}${capacity}-`))
   }
 
-  /** Splits a private queue into the requests of this kind, and all other keys. */
+  /** Splits a queue into the requests of this kind, and all other keys. */
   splitByKind(name: string, kind: RequestKind): readonly [same: KeyRange, ...others: KeyRange[]] {
-    const same = getPrefixRange(`${this.#getPath(name)}/${getPrivateMarker(kind)}`)
+    const same = getPrefixRange(this.#getKindPrefix(name, kind))
     return [same, ...subtractRange(this.getQueueRange(name), same)]
   }
 

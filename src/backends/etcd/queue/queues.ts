@@ -208,9 +208,11 @@ export class Queues {
     const { succeeded, header, responses } = response
     if (succeeded) {
       const read = responses[0]!.responseRange
+      const appended = requests.map((request) => toStoredRequest(name, request, header!.revision))
+      for (const stored of appended) this.#ttlCache.add(name, stored)
       return {
         type: 'appended',
-        requests: requests.map((request) => toStoredRequest(name, request, header!.revision)),
+        requests: appended,
         ahead: read?.count ?? 0,
         blocker: blockerRanges && this.#decodeLast(name, responses),
         front: frontLength

@@ -72,6 +72,13 @@ export class TtlCache {
     this.#queues.set(name, queue)
   }
 
+  /** Starts the countdown of a holder that this client has just appended to a queue that it reads. */
+  add(name: string, stored: StoredRequest): void {
+    if (!isDetachedHolder(stored)) return
+    const expiresAt = this.#client.runtime.monotonicMs() + stored.record.leaseTtlMs
+    this.#queues.get(name)?.expiries.set(stored.lease, expiresAt)
+  }
+
   /**
    * Returns the remaining TTL of a request, from the cache if possible.
    *

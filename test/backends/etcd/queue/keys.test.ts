@@ -53,7 +53,7 @@ describe.each(NAMES)('%s', (name) => {
       (suffix) => Buffer.from(path + suffix),
     )
     expect([getKey(name), ...foreignKeys].filter((key) => !isNonReader(key))).toEqual([])
-    expect(isNonReader(getKey(name, true))).toBe(!layout.isRecipeQueue(name))
+    expect(isNonReader(getKey(name, true))).toBe(false)
   })
 })
 

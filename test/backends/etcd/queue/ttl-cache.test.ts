@@ -58,6 +58,16 @@ test('etcd is asked once for each detached holder, whose TTL then counts down', 
   expect(server.askedIds).toEqual([1n, 2n])
 })
 
+test('etcd is not asked for a detached holder that this client has appended', async () => {
+  const { cache, read, advance, server } = createCache()
+  const ordinary = createRequest(3n, HOUR_MS, { detached: undefined })
+  await read([daily])
+  for (const stored of [hourly, ordinary]) cache.add('job:report', stored)
+  advance(10 * MINUTE_MS)
+  expect(await read([hourly, ordinary])).toEqual([50 * MINUTE_MS, 50 * MINUTE_MS])
+  expect(server.askedIds).toEqual([2n, 3n])
+})
+
 test.each([
   ['an ordinary holder', { detached: undefined }],
   ['a detached waiter', { heldAt: undefined }],

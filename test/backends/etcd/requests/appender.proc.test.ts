@@ -45,7 +45,7 @@ function createBackend(
   const backend = closeAfterTest(new EtcdBackend(client))
   const acquireAll = (requests: readonly LockRequest[]) =>
     Promise.all(backend.execute(requests.map((request) => ({ op: 'acquire', request }) as const)))
-  return { ...bindCommands(backend), backend, acquireAll, counts }
+  return { ...bindCommands(backend), backend, client, acquireAll, counts }
 }
 
 function toJson(value: unknown): string {
@@ -192,6 +192,23 @@ test('50 readers take one round trip, also beside the readers of another client'
   expect(new Set(results.map(({ status }) => status))).toEqual(new Set(['held']))
   expect(new Set(getTokens(results)).size).toBe(50)
   expect(counts.roundTrips).toBe(1)
+})
+
+test("a record of a job's log takes a lease and one transaction, and is not read back", async () => {
+  const RECORD = { ...READER, blocking: false, detached: true } as const
+  const [first, second] = createRequests(2, 'job:report', RECORD) as [LockRequest, LockRequest]
+  await createBackend().acquire(first)
+  const { acquire, inspect, client } = createBackend()
+  await inspect('job:report')
+  const { calls } = vi.mocked(client).call.mock
+  const callCount = calls.length
+  const result = await acquire(second)
+  const { holders } = (await inspect('job:report'))!
+  expect(calls.slice(callCount).map(([method]) => method)).toEqual(['LeaseGrant', 'Txn', 'Txn'])
+  expect(holders.map(({ remainingMs }) => remainingMs > 0)).toEqual([true, true])
+  // Another instance finds the record instead of writing a second one.
+  expect(getTokens([await createBackend().acquire(second)])).toEqual(getTokens([result]))
+  expect((await inspect('job:report'))!.holders).toHaveLength(2)
 })
 
 test('a reader does not overtake an earlier one when a writer gets between them', async () => {
