@@ -13,7 +13,7 @@ import { getOriginalAt } from './records.ts'
 interface Outcome {
   readonly record: NewRecord
   /** Removes the records that this one replaces. Call it when the server has confirmed this one. */
-  discardObsolete(): void
+  readonly discardObsolete: () => void
 }
 
 /** Why a run's signal was aborted. It has no secrets, so its message is always stored. */
@@ -197,7 +197,10 @@ export class JobClaim {
         await dispatcher.recovery.sleep({ name: this.#log.queueName, cause, delayMs, keepsAlive })
       }
     }
-    outcome.discardObsolete()
+    // In the batch of the release, which PostgreSQL would otherwise execute a round trip later.
+    if (this.lease.heldLock.isActive)
+      this.lease.addInternalListener('releasing', outcome.discardObsolete)
+    else outcome.discardObsolete()
     if (record.stored.type === 'succeeded') this.#hooks.onSucceeded(record.stored)
     return undefined
   }

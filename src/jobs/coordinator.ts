@@ -7,7 +7,11 @@
  *    the lock would make concurrent callers report a run that does not exist.
  * 2. Acquire the lock, and read the log again, because another run may have just ended.
  * 3. Record the attempt, so that it counts even if it crashes the process.
- * 4. Run the function, record the outcome, and only then release the lock (`claim.ts`).
+ * 4. Run the function, and check that the lock is still held (`claim.ts`).
+ * 5. Record the outcome, and only then release the lock.
+ *
+ * These seven commands take one round trip each. None can share the previous one's, because each
+ * depends on its result, and a server may keep the lock and the log on different shards.
  *
  * The time comes from the server. By their own clocks, the fastest replica would always win.
  */

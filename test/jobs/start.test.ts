@@ -486,7 +486,7 @@ test.for([
   const { deploy, until, starts, serverRuntime } = await createCluster()
   await until(1, '15:10')
   deploy({ cron: '@hourly' })
-  await until(1, '18:10')
+  await until(1, '18:08')
   serverRuntime.shiftWallClock(-hours * HOUR)
   await until(1, '21:50')
   expect(starts).toEqual(wanted)
