@@ -1,6 +1,5 @@
 /** Locks on etcd and in databases. */
 import { setTimeout as sleep } from 'node:timers/promises'
-import { MongoClient } from 'mongodb'
 import type { Connection, ResultSetHeader } from 'mysql2/promise'
 import { createConnection, createPool } from 'mysql2/promise'
 import pg from 'pg'
@@ -69,11 +68,6 @@ const syncguardInPostgres: Open = async (location) => {
   const { default: postgres } = await import('postgres')
   const sql = postgres(getPostgresUrl(location), { onnotice() {} })
   return syncguard.createContestant('postgres', sql, () => sql.end())
-}
-
-const mongoLocksInMongodb: Open = (location) => {
-  const client = new MongoClient(getMongodbUrl(location))
-  return mongoLocks.createContestant(client.db().collection('locks'), () => client.close())
 }
 
 /**
@@ -180,5 +174,5 @@ export const MYSQL: Readonly<Record<string, Open>> = {
 }
 export const MONGODB: Readonly<Record<string, Open>> = {
   'mongodb:': holdfast(getMongodbUrl),
-  'mongo-locks': mongoLocksInMongodb,
+  'mongo-locks': (location) => mongoLocks.createContestant(getMongodbUrl(location)),
 }

@@ -1,4 +1,5 @@
 /** The adapter for mongo-locks. */
+import type * as mongodb from 'mongodb'
 import { peers } from './shared/packages.ts'
 import type { Contestant } from './shared/speed.ts'
 import { pollUntilAcquired } from './shared/speed.ts'
@@ -10,14 +11,17 @@ interface Package {
   readonly LockManager: new (collection: unknown) => { lock(name: string): Promise<Lock | null> }
 }
 
-export function createContestant(collection: unknown, close: () => unknown): Contestant {
+export function createContestant(url: string): Contestant {
   const { LockManager } = peers('mongo-locks') as Package
-  const locks = new LockManager(collection)
+  // mongo-locks creates IDs with the driver beside it, and another major version rejects them.
+  const { MongoClient } = peers('mongodb') as typeof mongodb
+  const client = new MongoClient(url)
+  const locks = new LockManager(client.db().collection('locks'))
   return {
     locker: (name) => ({
       acquire: () => pollUntilAcquired(async () => (await locks.lock(name)) ?? undefined),
       release: (held) => (held as Lock).free(),
     }),
-    close,
+    close: () => client.close(),
   }
 }
