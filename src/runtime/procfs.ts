@@ -54,7 +54,8 @@ export function getProcessStatPath(pid: number): string {
 }
 
 export function readProcessStat(pid: number): ProcessStat | undefined {
-  return tryReadProc(() => parseProcessStat(readFileSync(getProcessStatPath(pid), 'latin1')))
+  // Node has a fast path for UTF-8, with which a scan of all processes costs a third.
+  return tryReadProc(() => parseProcessStat(readFileSync(getProcessStatPath(pid), 'utf8')))
 }
 
 /**

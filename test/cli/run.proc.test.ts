@@ -288,6 +288,14 @@ describe('what the command leaves running', () => {
     },
   )
 
+  test('the notice shows a name that is not ASCII', async () => {
+    const sandbox = createSandboxWithJob()
+    const holder = sandbox.sh('x', 'ln -s /bin/sh $DIR/备份; $DIR/备份 $DIR/job &')
+    await holder.waitForStderr(/the command exited, but left .* running/)
+    sandbox.finishHolder()
+    expect((await holder.ended).stderr).toContain('but left 备份 (pid')
+  })
+
   test('TERM ends it, and leaves the code as it is', async () => {
     const sandbox = createSandboxWithJob()
     const holder = sandbox.sh('x', 'setsid sh $DIR/job & exit 3')
