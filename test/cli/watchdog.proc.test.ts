@@ -221,6 +221,20 @@ describe('a watchdog', () => {
     expect(await place.start(args, { node }).ended).toMatchObject({ code: 128 + 9 })
   })
 
+  test('that is still starting when the command has ended does not run on', async () => {
+    const sandbox = new CliSandbox()
+    const node = ['--import', new URL('stall-watchdog.mjs', import.meta.url).href]
+    const script = 'touch $DIR/up; while [ ! -e $DIR/go ]; do sleep 0.02; done'
+    const args = ['run', '--url', sandbox.url, 'x', '--', 'sh', '-c', script]
+    const holder = sandbox.start(args, { node })
+    await sandbox.waitForFile('up')
+    const watchdog = findWatchdog(holder.pid)!
+    expect(isProcessRunning(watchdog)).toBe(true)
+    sandbox.finishHolder()
+    expect(await holder.ended).toMatchObject({ code: 0, stderr: '' })
+    await until(() => !isProcessRunning(watchdog), 'the end of the watchdog')
+  })
+
   test('that is killed is replaced, and the new one does its work', async () => {
     const sandbox = new CliSandbox()
     const holder = startTree(sandbox, PROCESS_TREES['a grandchild behind sh'], ['-v'])

@@ -94,7 +94,7 @@ export async function runUnderLock(
     )
   } finally {
     if (lease) await signalHandler.enterCleanupAndAwait(lease.release())
-    watchdog.update({ isDone: true })
+    watchdog.stop()
   }
 }
 

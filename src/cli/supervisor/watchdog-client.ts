@@ -85,6 +85,17 @@ export class WatchdogClient {
     this.#watchdogProcess?.stdin?.write(`${JSON.stringify(this.#state)}\n`)
   }
 
+  /**
+   * Ends the watchdog without harm to the command's daemons. A running watchdog ignores TERM, and
+   * exits when it reads the state. One that is still starting dies at once, which saves a short
+   * command the rest of that start.
+   */
+  stop(): void {
+    this.update({ isDone: true })
+    // There is no pid if the spawn failed. Signalling pid 0 would hit the supervisor's own group.
+    if (this.#watchdogProcess?.pid !== undefined) this.#watchdogProcess.kill('SIGTERM')
+  }
+
   #spawn(): void {
     if (this.#state.isDone) return
     const { lockLivenessHandle } = this
