@@ -32,8 +32,9 @@ const getHeldNames = async ({ peer }: World, names: readonly string[]): Promise<
 test.each([
   { count: 1, blocking: 1, trying: 1 },
   { count: 2, blocking: 2, trying: 3 },
-  { count: 3, blocking: 3, trying: 3 },
-  { count: 30, blocking: 3, trying: 3 },
+  { count: 3, blocking: 2, trying: 3 },
+  { count: 32, blocking: 2, trying: 3 },
+  { count: 33, blocking: 3, trying: 3 },
   { count: 100, blocking: 6, trying: 6 },
 ])('$count free names take $blocking round trips, and $trying in a try', async (expected) => {
   const names = createNames(expected.count)
@@ -49,6 +50,33 @@ test.each([
   )
   for (const world of [blockingWorld, tryingWorld])
     expect(await getHeldNames(world, names)).toEqual(names)
+})
+
+test.each(['busy', 'slow'])(
+  'names that were taken while the first one was %s are inspected again before a batch',
+  async (cause) => {
+    const { time, locks, peer, calls } = createWorld({
+      plan: (op, { name }) =>
+        cause === 'slow' && op === 'acquire' && name === 'lock:a' ? { replyMs: 1000 } : LATENCY,
+    })
+    const first = cause === 'busy' ? await peer.locks.acquire('a') : undefined
+    trackOutcome(locks.acquire(['a', 'b', 'c', 'd']))
+    await time.advance(2 * ROUND_TRIP_MS)
+    await peer.locks.acquire('b')
+    await first?.release()
+    await time.advance(2000)
+    // A batch would have briefly held `c` and `d`.
+    expect(calls.filter((op) => op === 'acquire')).toHaveLength(2)
+    expect(calls).not.toContain('release')
+  },
+)
+
+test('callers that queue behind another caller of their client inspect nothing yet', async () => {
+  const { time, locks, peer, calls } = createWorld({ plan: withLatency })
+  await peer.locks.acquire('a')
+  for (let count = 0; count < 20; count += 1) trackOutcome(locks.acquire(['a', 'b', 'c', 'd']))
+  await time.advance(10 * ROUND_TRIP_MS)
+  expect(calls.filter((op) => op === 'inspect')).toHaveLength(3)
 })
 
 test('a waiter holds only the names before the busy one, keeps its place, and resumes in a batch', async () => {
@@ -190,7 +218,7 @@ test.each([
 async function loseRace(wait: number) {
   const world = createWorld({ plan: withLatency })
   const outcome = trackOutcome(world.locks.acquire(['a', 'b', 'c', 'd'], { wait }))
-  await world.time.advance(2 * ROUND_TRIP_MS)
+  await world.time.advance((wait === 0 ? 2 : 1) * ROUND_TRIP_MS)
   const rival = await world.peer.locks.acquire('c')
   await world.time.advance(10 * ROUND_TRIP_MS)
   return { place: world, outcome, rival }
@@ -222,10 +250,12 @@ test('a try that loses a race fails once, and leaves nothing', async () => {
 })
 
 test.each([
-  ['inspection', 40],
-  ['batch', 70],
-])('abort, close and wait end a call during its %s, and leave nothing', async (_, atMs) => {
-  const names = createNames(5)
+  ['early inspection', 5, 10],
+  ['batch after an early inspection', 5, 40],
+  ['inspection', 33, 40],
+  ['batch', 33, 70],
+])('abort, close and wait end a call during its %s, and leave nothing', async (_, count, atMs) => {
+  const names = createNames(count)
   for (const code of ['ABORTED', 'CLOSED', 'UNAVAILABLE']) {
     const failed = collectEvents('holdfast:acquire-failed')
     const world = createWorld({ plan: withLatency })
@@ -243,9 +273,11 @@ test.each([
   }
 })
 
-test('no further name is requested after the wait has ended', async () => {
-  const { time, locks, calls } = createWorld({ plan: withLatency })
-  trackOutcome(locks.acquire(createNames(5), { wait: 1.5 * ROUND_TRIP_MS }))
+test.each([5, 33])('none of %i names is requested after the wait has ended', async (count) => {
+  const { time, locks, calls } = createWorld({
+    plan: (op) => (op === 'inspect' ? { replyMs: 2 * ROUND_TRIP_MS } : LATENCY),
+  })
+  trackOutcome(locks.acquire(createNames(count), { wait: 1.5 * ROUND_TRIP_MS }))
   await time.advance(10 * ROUND_TRIP_MS)
   expect(calls.filter((op) => op === 'acquire')).toHaveLength(1)
 })
