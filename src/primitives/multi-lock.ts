@@ -1,5 +1,6 @@
 /** Locks on several names, which are acquired all or nothing. See `multi-acquisition.ts`. */
-import { msBetween } from '../runtime/instant.ts'
+import type { LeaseInstant } from '../runtime/instant.ts'
+import { DISTANT_PAST, earliest, msBetween, NEVER } from '../runtime/instant.ts'
 import { DeadlineController, onAbort } from '../util/abort.ts'
 import { checkArguments } from '../util/check-arguments.ts'
 import { compareByName } from '../util/compare-by-name.ts'
@@ -66,6 +67,11 @@ class MultiLeaseHandle extends BaseLeaseHandle implements MultiLease, InternalLe
   readonly waited: boolean
   readonly #leases: readonly LeaseHandle[]
   #signal: AbortSignal | undefined
+  /**
+   * The earliest deadline of the leases, or `DISTANT_PAST` if one has ended. Cached until one of
+   * them changes, because a caller may check the multi-lock once for each of thousands of names.
+   */
+  #deadline: LeaseInstant | undefined
 
   constructor(parts: readonly LeaseHandle[], prefix: string, waitedMs: number) {
     super()
@@ -77,6 +83,8 @@ class MultiLeaseHandle extends BaseLeaseHandle implements MultiLease, InternalLe
     this.waited = parts.length > 1 || parts.some((lease) => lease.waited)
     this.names = parts.map(({ name }) => name)
     this.fencingTokens = new Map(parts.map(({ name, fencingToken }) => [name, fencingToken]))
+    const invalidate = (): void => (this.#deadline = undefined)
+    for (const { heldLock } of parts) heldLock.setChangeListener(invalidate)
   }
 
   get parts(): readonly LeaseHandle[] {
@@ -84,7 +92,7 @@ class MultiLeaseHandle extends BaseLeaseHandle implements MultiLease, InternalLe
   }
 
   get loss(): LeaseLostError | undefined {
-    return this.#leases.find(({ loss }) => loss)?.loss
+    return this.#isHeld ? undefined : this.#leases.find(({ loss }) => loss)?.loss
   }
 
   get releaseCalled(): boolean {
@@ -98,18 +106,27 @@ class MultiLeaseHandle extends BaseLeaseHandle implements MultiLease, InternalLe
   get signal(): AbortSignal {
     // Create the combined signal on first access, because a lease's abort listeners run in the
     // async context that first read its `signal`.
-    const signals = this.#leases.map(({ signal }) => signal)
-    this.#signal ??= combineSignals(signals)
+    this.#signal ??= this.#combineSignals()
+    if (this.#isHeld) return this.#signal
     // A lease may have expired by the clock before its timer has aborted the combined signal.
-    return signals.find(({ aborted }) => aborted) ?? this.#signal
+    return this.#leases.find(({ signal }) => signal.aborted)?.signal ?? this.#signal
   }
 
   get remainingMs(): number {
-    return Math.min(...this.#leases.map(({ remainingMs }) => remainingMs))
+    this.#deadline ??= this.#leases.reduce<LeaseInstant>(
+      (min, { heldLock }) => earliest(min, heldLock.isActive ? heldLock.deadline : DISTANT_PAST),
+      NEVER,
+    )
+    return Math.max(0, msBetween(this.#leases[0]!.timing.clock.now(), this.#deadline))
+  }
+
+  /** Whether no lease has been lost or released, or is past its deadline. */
+  get #isHeld(): boolean {
+    return this.remainingMs > 0
   }
 
   assertHeld(): void {
-    for (const lease of this.#leases) lease.assertHeld()
+    if (!this.#isHeld) for (const lease of this.#leases) lease.assertHeld()
   }
 
   async renew(ttl?: Duration): Promise<void> {
@@ -122,11 +139,18 @@ class MultiLeaseHandle extends BaseLeaseHandle implements MultiLease, InternalLe
     if (outcomes.includes('lost')) return 'lost'
     return outcomes.includes('unconfirmed') ? 'unconfirmed' : 'released'
   }
-}
 
-/** Like `AbortSignal.any`, whose getters would call the listeners if a source has a due abort. */
-function combineSignals(signals: readonly AbortSignal[]): AbortSignal {
-  const controller = new DeadlineController(() => signals.find(({ aborted }) => aborted)?.reason)
-  for (const signal of signals) onAbort(signal, () => controller.abort(signal.reason))
-  return controller.signal
+  /** Like `AbortSignal.any`, whose getters would call the listeners if a source has a due abort. */
+  #combineSignals(): AbortSignal {
+    const signals = this.#leases.map(({ signal }) => signal)
+    const findAborted = (): AbortSignal | undefined => signals.find(({ aborted }) => aborted)
+    const controller = new DeadlineController(() =>
+      this.#isHeld ? undefined : findAborted()?.reason,
+    )
+    for (const signal of signals) onAbort(signal, () => controller.abort(signal.reason))
+    // A shutdown aborts the signal of a lease that is still held.
+    const aborted = findAborted()
+    if (aborted) controller.abort(aborted.reason)
+    return controller.signal
+  }
 }

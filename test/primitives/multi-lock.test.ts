@@ -1,6 +1,7 @@
-import { describe, expect, test } from 'vitest'
+import { describe, expect, onTestFinished, test, vi } from 'vitest'
 import { BackendError } from '../../src/errors.ts'
-import { trackOutcome, createWorld } from '../harness/helpers/world.ts'
+import { collectWarnings, trackOutcome, createWorld } from '../harness/helpers/world.ts'
+import { subscribe } from '../../src/telemetry/subscribe.ts'
 import { TIMED_OUT } from '../harness/helpers/busy-errors.ts'
 import { interceptCommands } from '../harness/helpers/commands.ts'
 
@@ -117,6 +118,46 @@ test('if one name is lost, the multi-lock is lost', async () => {
   expect(await multiLease.release()).toBe('lost')
 })
 
+test('checking a multi-lock reads the clock equally often for 2 and for 200 names', async () => {
+  const countClockReads = async (count: number): Promise<number> => {
+    const { time, locks, runtime } = createWorld()
+    const names = Array.from({ length: count }, (_, index) => `row:${index}`)
+    const lease = await time.runUntilSettled(locks.acquire(names))
+    lease.signal.throwIfAborted()
+    const readClock = vi.spyOn(runtime, 'monotonicMs')
+    lease.signal.throwIfAborted()
+    lease.assertHeld()
+    expect(lease.signal.aborted).toBe(false)
+    expect(lease.remainingMs).toBeGreaterThan(0)
+    return readClock.mock.calls.length
+  }
+  expect(await countClockReads(200)).toBe(await countClockReads(2))
+})
+
+test('remainingMs follows renewals and the release', async () => {
+  const { locks } = createWorld()
+  const lease = await locks.acquire(['a', 'b', 'c'], { ttl: '30s' })
+  expect(lease.remainingMs).toBeLessThan(30_000)
+  await lease.renew('10m')
+  expect(lease.remainingMs).toBeGreaterThan(300_000)
+  void lease.release()
+  expect(lease.remainingMs).toBe(0)
+  expect(() => lease.assertHeld()).toThrow('was released')
+})
+
+test('a signal that is first read during a shutdown has aborted', async () => {
+  const { time, locks } = createWorld()
+  const isAborted = await time.runUntilSettled(
+    locks.run(['a', 'b'], async (lease) => {
+      void locks.close()
+      await Promise.resolve()
+      lease.assertHeld()
+      return lease.signal.aborted
+    }),
+  )
+  expect(isAborted).toBe(true)
+})
+
 describe.for(['a', 'b', 'c'])('if only the name %s of three', (faultyName) => {
   const names = ['a', 'b', 'c']
 
@@ -142,6 +183,31 @@ describe.for(['a', 'b', 'c'])('if only the name %s of three', (faultyName) => {
     await time.advance(30_000)
     expect(lease.signal.aborted).toBe(true)
     expect(() => lease.assertHeld()).toThrow(`"${faultyName}"`)
+  })
+
+  test('expires during a stall, the next statement sees the abort', async () => {
+    collectWarnings()
+    const { time, lease } = await acquireWithOutage()
+    const { signal } = lease
+    // The other names are renewed meanwhile.
+    await time.advance(15_000)
+    time.block(lease.remainingMs - 1)
+    expect([signal.aborted, lease.signal.aborted]).toEqual([false, false])
+    time.block(2)
+    for (const each of [signal, lease.signal])
+      expect(() => each.throwIfAborted()).toThrow(`"${faultyName}"`)
+    expect(() => lease.assertHeld()).toThrow(`"${faultyName}"`)
+  })
+
+  test('is lost, the first subscriber to learn of it sees the abort', async () => {
+    collectWarnings()
+    const { time, locks, peer } = createWorld()
+    const lease = await locks.acquire(names)
+    const states = [lease.signal.aborted]
+    onTestFinished(subscribe('holdfast:lost', () => void states.push(lease.signal.aborted)))
+    await peer.locks.admin.forceRelease(faultyName, lease.fencingTokens.get(faultyName)!)
+    await time.advance(11_000)
+    expect(states).toEqual([false, true])
   })
 
   test('cannot be released, the release is unconfirmed', async () => {

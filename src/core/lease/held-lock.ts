@@ -138,6 +138,7 @@ export class HeldLock implements Renewable {
   /** Set by `abandon`: creates the error for the coming expiry. */
   #createAbandonedError: (() => LeaseLostError) | undefined
   #releasePromise: Promise<ReleaseOutcome> | undefined
+  #onChange: (() => void) | undefined
 
   /** Has no side effects. Call `start` if the grant is still valid. */
   constructor(deps: HeldLockDeps, config: LeaseConfig, grant: Grant, observer: HeldLockObserver) {
@@ -219,9 +220,18 @@ export class HeldLock implements Renewable {
     )
   }
 
+  /**
+   * Calls `listener` whenever `state` or `deadline` may have changed, before any application code
+   * can see the change. It replaces an earlier listener, and must not use this lock.
+   */
+  setChangeListener(listener: () => void): void {
+    this.#onChange = listener
+  }
+
   /** Measures the holding time from now, with a new limit. */
   restartHoldTimer(maxHoldMs: number | undefined): void {
     this.#hold = { since: this.#deps.clock.now(), maxMs: maxHoldMs }
+    this.#onChange?.()
     this.#deps.renewer.schedule(this.#renewal)
   }
 
@@ -285,6 +295,7 @@ export class HeldLock implements Renewable {
     // Replies can arrive out of order, so neither time may move backwards.
     this.#validUntil = latest(this.#validUntil, addMs(sentAt, this.#getValidityMs(grantedTtlMs)))
     this.#renewedAt = latest(this.#renewedAt, sentAt)
+    this.#onChange?.()
     this.#lastRenewError = undefined
     this.#deps.renewer.schedule(this.#renewal, this.#getRenewAt(sentAt, grantedTtlMs))
     this.#transitionTo('held')
@@ -364,6 +375,7 @@ export class HeldLock implements Renewable {
     if (renewalTtlMs !== undefined) {
       const now = this.#deps.clock.now()
       this.#validUntil = earliest(this.#validUntil, addMs(now, this.#getValidityMs(renewalTtlMs)))
+      this.#onChange?.()
       void this.#sendRelease(renewalTtlMs, now)
     }
     this.#deps.renewer.schedule(this.#renewal, NEVER)
@@ -540,6 +552,7 @@ export class HeldLock implements Renewable {
   #transitionTo(state: LeaseState, renewError?: unknown): void {
     if (state === this.#state) return
     this.#state = state
+    this.#onChange?.()
     this.#observer.onStateChange(state, renewError)
   }
 }
