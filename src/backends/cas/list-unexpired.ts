@@ -1,3 +1,5 @@
+import { toPages } from '../shared/to-pages.ts'
+
 /** The most documents that one query reads. Locks share the server and the connections with it. */
 const MAX_SCANNED_NAMES = 1000
 /** The most names in a page. All their queues are read within one request timeout. */
@@ -27,18 +29,13 @@ export async function* listUnexpired(
 ): AsyncGenerator<readonly string[]> {
   const unexpired = await indexes.readUnexpired(MAX_SCANNED_NAMES)
   if (unexpired && unexpired.length < MAX_SCANNED_NAMES)
-    return yield* toPages(unexpired.filter((name) => name.startsWith(prefix)).sort())
+    return yield* toPages(unexpired.filter((name) => name.startsWith(prefix)).sort(), PAGE_SIZE)
   for (let start: string | undefined = prefix; start !== undefined;) {
     const scanned = await indexes.readFrom(start, MAX_SCANNED_NAMES)
     const matches: ScannedName[] = scanned.filter(({ name }) => name.startsWith(prefix))
-    yield* toPages(matches.filter(({ isExpired }) => !isExpired).map(({ name }) => name))
+    const names = matches.filter(({ isExpired }) => !isExpired).map(({ name }) => name)
+    yield* toPages(names, PAGE_SIZE)
     const last = matches[MAX_SCANNED_NAMES - 1]
     start = last && `${last.name}\0`
   }
-}
-
-/** Yields at least one page, so that the next query gets a request timeout of its own. */
-function* toPages(names: string[]): Generator<string[]> {
-  do yield names.splice(0, PAGE_SIZE)
-  while (names.length > 0)
 }

@@ -14,6 +14,8 @@ import { FOREIGN_ENTRY_ADVICE } from './errors.ts'
 
 /** Makes `open` fail on a symbolic link, and return at once on a FIFO. */
 export const NO_FOLLOW_FLAGS: number = constants.O_NOFOLLOW | constants.O_NONBLOCK
+/** How many files or sockets one operation opens at once. A process may be limited to 1,024. */
+export const MAX_OPEN_FILES = 64
 
 /**
  * Opens a regular file of the store.

@@ -36,9 +36,10 @@ import type { WriteRequest, ReadResult, Store } from '../cas/store.ts'
 import { MAX_CLOCK_SKEW_MS } from '../cas/store.ts'
 import { okDiagnostic } from '../shared/diagnostics.ts'
 import { IS_WINDOWS } from '../shared/platform.ts'
+import { toPages } from '../shared/to-pages.ts'
 import type { FileModes } from './directory.ts'
 import { prepareDirectory } from './directory.ts'
-import { NO_FOLLOW_FLAGS } from './entries.ts'
+import { MAX_OPEN_FILES, NO_FOLLOW_FLAGS } from './entries.ts'
 import {
   checkDirectory,
   clearEntry,
@@ -156,15 +157,14 @@ export class NetworkFsStore implements Store {
   }
 
   async *list(prefix: string): AsyncGenerator<readonly string[]> {
-    yield this.#withErrorMapping(async () => {
-      const hashes = (await listDirectory(this.#namesDirectory)).filter(isLockNameHash)
-      const all = await Promise.all(
-        hashes.map(async (hash) => readNewestVersion(await this.#checkFolder(hash))),
-      )
+    const entries = await this.#withErrorMapping(() => listDirectory(this.#namesDirectory))
+    const read = async (hash: string) => readNewestVersion(await this.#checkFolder(hash))
+    for (const hashes of toPages(entries.filter(isLockNameHash), MAX_OPEN_FILES)) {
+      const versions = await this.#withErrorMapping(() => Promise.all(hashes.map(read)))
       // A damaged queue must not hide the others. Its own clients report it.
-      const names = all.flatMap((each) => (each?.state === 'intact' ? each.name : []))
-      return names.filter((name) => name.startsWith(prefix)).sort()
-    })
+      const names = versions.flatMap((each) => (each?.state === 'intact' ? each.name : []))
+      yield names.filter((name) => name.startsWith(prefix)).sort()
+    }
   }
 
   async diagnose(): Promise<ReturnType<typeof okDiagnostic>[]> {

@@ -178,12 +178,9 @@ export class OwnerMonitor {
         names.flatMap((name) => store.log.replica.table.getQueue(name)?.entries ?? []),
       )
     const { running } = findOwners()
-    const results = await Promise.all(
-      [...running].map(async (owner) => [owner, await store.peers.probe(owner)] as const),
-    )
-    const dead = results.filter(([, liveness]) => liveness === 'dead')
-    for (const [owner] of dead) await this.recordDeath(owner, store.peers)
-    return (await this.#removeExitedOrphanEntries(findOwners().orphaned)) || dead.length > 0
+    const dead = await store.peers.findDead(running)
+    for (const owner of dead) await this.recordDeath(owner, store.peers)
+    return (await this.#removeExitedOrphanEntries(findOwners().orphaned)) || dead.size > 0
   }
 }
 
@@ -195,10 +192,10 @@ export async function areAllOwnersGone(replica: Replica, peers: Peers): Promise<
   const { queues } = replica.table.dump()
   const owned = queues.flatMap(({ entries }) => entries).filter((entry) => !isOwnerless(entry))
   const { running } = groupOwnersByLiveness(owned)
-  const livenesses = await Promise.all([...running].map((owner) => peers.probe(owner)))
+  const dead = await peers.findDead(running)
   const parents = new Set(owned.filter(({ hasChildren }) => hasChildren).map(({ owner }) => owner))
   return (
-    livenesses.every((liveness) => liveness === 'dead') &&
+    dead.size === running.size &&
     [...parents].every((owner = '') => haveChildrenExited(replica.processes.get(owner)))
   )
 }

@@ -37,10 +37,11 @@ import {
   IS_WINDOWS,
   resolveSocketPath,
 } from '../shared/platform.ts'
+import { toPages } from '../shared/to-pages.ts'
 import { getErrorCode } from '../../util/error-info.ts'
 import type { Timer } from '../../runtime/runtime.ts'
 import { realRuntime } from '../../runtime/runtime.ts'
-import { assertNoLink, createFile, NO_FOLLOW_FLAGS, tryUnlink } from './entries.ts'
+import { assertNoLink, createFile, MAX_OPEN_FILES, NO_FOLLOW_FLAGS, tryUnlink } from './entries.ts'
 import { hasPipeReader, openPipe } from './pipe.ts'
 
 /** If a store has more sockets than this, a process that opens it removes those of dead peers. */
@@ -241,6 +242,17 @@ export class Peers {
       : liveness
   }
 
+  /** Probes many instances, a few at a time. Returns those that are proven dead. */
+  async findDead(instances: Iterable<string>): Promise<Set<string>> {
+    const dead = new Set<string>()
+    const addIfDead = async (instance: string): Promise<void> => {
+      if ((await this.probe(instance)) === 'dead') dead.add(instance)
+    }
+    for (const page of toPages([...instances], MAX_OPEN_FILES))
+      if (!this.#isClosed) await Promise.all(page.map(addIfDead))
+    return dead
+  }
+
   /** @param name - The socket's name, if it is not the instance ID. */
   #probeSocket(instance: string, name: string = instance): Promise<Liveness> {
     return new Promise((resolve) => {
@@ -264,8 +276,8 @@ export class Peers {
       IS_WINDOWS ? name.startsWith(prefix) : this.#statPeerFile(name),
     )
     const instances = names.map((name) => parseInstanceId(name.slice(prefix.length)))
-    const livenesses = await Promise.all(instances.map((instance) => this.probe(instance)))
-    return [...new Set(instances.filter((_, index) => livenesses[index] !== 'dead').map(parsePid))]
+    const dead = await this.findDead(instances)
+    return [...new Set(instances.filter((instance) => !dead.has(instance)).map(parsePid))]
   }
 
   /**

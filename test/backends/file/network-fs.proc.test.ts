@@ -10,6 +10,7 @@ import type { Backend } from '../../../src/contract.ts'
 import { createBackend } from '../../../src/backends/cas/index.ts'
 import { connect } from '../../../src/index.ts'
 import { realRuntime } from '../../../src/runtime/runtime.ts'
+import { bindCommands, createRequest, listAllQueues } from '../../harness/helpers/commands.ts'
 import {
   describeConformance,
   createRealTimeFixture,
@@ -116,6 +117,25 @@ test.for([
     expect(await store.read('a')).toMatchObject({ version: String(count) })
   },
 )
+
+test('a listing has at most 64 files open, however many names there are', async () => {
+  const backend = createBackend(createDriveStore().store)
+  onTestFinished(() => backend.close())
+  const { acquire } = bindCommands(backend)
+  const held = Array.from({ length: 150 }, (_, index) => `order:${100 + index}`)
+  await Promise.all(held.map((name) => acquire(createRequest(name, { ttlMs: 3_600_000 }))))
+  const { readFile } = promises
+  const open = { count: 0, maxCount: 0 }
+  vi.spyOn(promises, 'readFile').mockImplementation((...args) => {
+    open.count += 1
+    open.maxCount = Math.max(open.maxCount, open.count)
+    return readFile(...args).finally(() => (open.count -= 1))
+  })
+  applySpies()
+  expect((await listAllQueues(backend)).map(({ name }) => name)).toEqual(held)
+  expect(open.maxCount).toBeGreaterThan(0)
+  expect(open.maxCount).toBeLessThanOrEqual(64)
+})
 
 test('a name that was unused for a month is deleted', async () => {
   const { store, write } = createDriveStore()

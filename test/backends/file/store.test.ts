@@ -21,12 +21,12 @@ import type { Backend, HeldResult, WaitingResult } from '../../../src/contract.t
 import { file } from '../../../src/backends/file/index.ts'
 import { encodeLine, encodeChecksummed } from '../../../src/backends/file/log-line.ts'
 import { LOG_FORMAT_VERSION } from '../../../src/backends/file/log.ts'
-import { createInstanceId } from '../../../src/backends/file/peers.ts'
+import { createInstanceId, Peers } from '../../../src/backends/file/peers.ts'
 import { connect } from '../../../src/index.ts'
 import { IS_WINDOWS } from '../../../src/backends/shared/platform.ts'
 import { realRuntime } from '../../../src/runtime/runtime.ts'
 import { closeAfterTest } from '../../harness/helpers/cleanup.ts'
-import { recordBackendEvents, bindCommands } from '../../harness/helpers/commands.ts'
+import { recordBackendEvents, bindCommands, listAllQueues } from '../../harness/helpers/commands.ts'
 import { fakeClock } from './helpers/fake-clock.ts'
 import type { TestStore } from './helpers/test-store.ts'
 import {
@@ -503,4 +503,22 @@ describe('faked clocks', () => {
     const first = await takeFencingToken()
     expect(await takeFencingToken()).toBe(first + 1)
   })
+})
+
+test('a listing probes at most 64 holders at once', async () => {
+  const store = createTestStore()
+  for (let index = 0; index < 70; index += 1) await acquireHeld(store.open(), { name: `n${index}` })
+  const probes = { count: 0, maxCount: 0, instances: new Set<string>() }
+  const probe = vi.spyOn(Peers.prototype, 'probe').mockImplementation(async (instance) => {
+    probes.instances.add(instance)
+    probes.count += 1
+    probes.maxCount = Math.max(probes.maxCount, probes.count)
+    await Promise.resolve()
+    probes.count -= 1
+    return 'alive'
+  })
+  onTestFinished(() => probe.mockRestore())
+  expect(await listAllQueues(store.open())).toHaveLength(70)
+  expect(probes.instances.size).toBe(70)
+  expect(probes.maxCount).toBe(64)
 })
