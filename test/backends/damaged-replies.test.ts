@@ -154,12 +154,12 @@ function createPostgresBackend(link: Link): Backend {
     sql: string,
     [, second, third]: readonly unknown[],
   ): Record<string, unknown> => {
-    if (sql.includes('list_1'))
-      return {
-        page: JSON.stringify(
-          second === '' ? { names: ['lock:a'], after: 'lock:a' } : { names: [], after: null },
-        ),
-      }
+    if (sql.includes('list_1')) {
+      const page =
+        second === '' ? { names: ['lock:a'], after: 'lock:a' } : { names: [], after: null }
+      const columns = sql.match(/page_\d+/g)!
+      return Object.fromEntries(columns.map((column) => [column, JSON.stringify(page)]))
+    }
     if (sql.includes('command_1')) return { replies: JSON.stringify(link.createReply(third as Op)) }
     if (!sql.includes('execute_1')) return { pid: 1, version: '18', wait_events: '[]' }
     const batch = JSON.parse(second as string) as { commands: Command[] }[]

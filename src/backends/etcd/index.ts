@@ -21,6 +21,7 @@ import { CommandOrdering } from '../engine/command-ordering.ts'
 import { LeaseClock } from '../../runtime/lease-clock.ts'
 import { ExpiringSet } from '../../util/expiring-set.ts'
 import { inspectMany } from '../shared/inspect-many.ts'
+import { toPages } from '../shared/to-pages.ts'
 import { EtcdClient } from './grpc/client.ts'
 import { checkWritable, diagnose } from './diagnose.ts'
 import { LocalRequests } from './requests/requests.ts'
@@ -31,7 +32,7 @@ import { EtcdLeases } from './queue/leases.ts'
 import { Notifications } from './notifications/notifications.ts'
 import { Queues } from './queue/queues.ts'
 import { toOwnerId } from './queue/records.ts'
-import type { MessageInit } from './grpc/rpc.ts'
+import type { KeyRange } from './grpc/rpc.ts'
 import type { EtcdOptions } from './url.ts'
 import { ETCD_CLAIM_TIMEOUT_MS } from './url.ts'
 
@@ -96,26 +97,29 @@ export class EtcdBackend implements Backend {
 
   async *list(prefixes: readonly string[], maxWaiters?: number): AsyncGenerator<QueueSnapshot[]> {
     const listedNames = new Set<string>()
-    const ranges = prefixes.flatMap((prefix) => this.#layout.getListRanges(prefix))
-    for (const { key, rangeEnd } of ranges) {
-      for (let startKey: Buffer | undefined = key; startKey;) {
-        const request: MessageInit<'RangeRequest'> = {
-          key: startKey,
-          rangeEnd,
-          limit: LIST_PAGE_SIZE,
-          keysOnly: true,
-        }
-        const { kvs, more } = await this.#client.call('Range', request).catch((error: unknown) => {
-          throw toEtcdBackendError(error, this.#layout.requiredPrefixes)
-        })
-        const names = new Set(kvs.flatMap((kv) => this.#layout.parseName(kv.key) ?? []))
-        const newNames = [...names].filter(
-          (name) => !listedNames.has(name) && prefixes.some((prefix) => name.startsWith(prefix)),
-        )
-        for (const name of newNames) listedNames.add(name)
-        yield inspectMany(this, newNames, maxWaiters)
-        startKey = more ? Buffer.concat([kvs.at(-1)!.key, Buffer.of(0)]) : undefined
-      }
+    let ranges = prefixes.flatMap((prefix) => this.#layout.getListRanges(prefix))
+    while (ranges.length > 0) {
+      // All ranges advance together, because most of them are usually empty.
+      const scans = await Promise.all(ranges.map((range) => this.#scanNames(range)))
+      const newNames = [...new Set(scans.flatMap(({ names }) => names))].filter(
+        (name) => !listedNames.has(name) && prefixes.some((prefix) => name.startsWith(prefix)),
+      )
+      for (const name of newNames) listedNames.add(name)
+      for (const page of toPages(newNames, LIST_PAGE_SIZE))
+        yield inspectMany(this, page, maxWaiters)
+      ranges = scans.flatMap(({ rest }) => rest ?? [])
+    }
+  }
+
+  /** Returns the queue names of the first keys in a range, and the rest of the range, if any. */
+  async #scanNames(range: KeyRange): Promise<{ names: string[]; rest: KeyRange | undefined }> {
+    const request = { ...range, limit: LIST_PAGE_SIZE, keysOnly: true }
+    const { kvs, more } = await this.#client.call('Range', request).catch((error: unknown) => {
+      throw toEtcdBackendError(error, this.#layout.requiredPrefixes)
+    })
+    return {
+      names: kvs.flatMap(({ key }) => this.#layout.parseName(key) ?? []),
+      rest: more ? { ...range, key: Buffer.concat([kvs.at(-1)!.key, Buffer.of(0)]) } : undefined,
     }
   }
 

@@ -379,15 +379,23 @@ export class Dispatcher {
     maxWaiters: number,
   ): (pingOptions?: SendOptions) => Promise<IteratorResult<readonly QueueSnapshot[]>> {
     const pages = this.#backend.list(prefixes, maxWaiters)[Symbol.asyncIterator]()
+    const { timeouts } = this.#timing
+    let fetchedAt: TimeoutInstant = DISTANT_PAST
+    const fetchPage = async (): Promise<IteratorResult<readonly QueueSnapshot[]>> => {
+      const page = await pages.next()
+      fetchedAt = timeouts.now()
+      if (page.done || page.value.every(isValidSnapshot)) return page
+      throw createInvalidResultError(this.#backend.kind, 'list')
+    }
+    // A page that has just arrived says as much about the connection as a ping. A connection can
+    // still die unnoticed while the consumer pauses.
     return (pingOptions) =>
-      this.#runAfterPing(
-        async () => {
-          const page = await pages.next()
-          if (page.done || page.value.every(isValidSnapshot)) return page
-          throw createInvalidResultError(this.#backend.kind, 'list')
-        },
-        { pingOptions },
-      )
+      msBetween(fetchedAt, timeouts.now()) < MIN_SILENCE_MS
+        ? this.#submitAndWait(fetchPage, {
+            ...pingOptions,
+            timeoutMs: this.#limits.requestTimeoutMs,
+          })
+        : this.#runAfterPing(fetchPage, { pingOptions })
   }
 
   diagnose(): Promise<readonly Diagnostic[]> {

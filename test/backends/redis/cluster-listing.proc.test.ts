@@ -11,7 +11,7 @@ import { ClusterGroup } from '../../harness/servers/redis-groups.ts'
 
 /**
  * Starts a cluster, and a viewer for each driver. `name` is a lock on another shard than the ping
- * before each page of a listing, whose redirect would update the slot map.
+ * before a listing, whose redirect would update the slot map.
  */
 async function setUp({ onTestFinished }: TestContext, requestTimeoutMs = 20_000) {
   const cluster = await ClusterGroup.start({ downMs: 5000 })

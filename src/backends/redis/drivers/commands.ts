@@ -5,6 +5,8 @@ import type { RunScript } from './connection.ts'
 
 /** How long a cluster node may take to connect and report the slots, before the next is asked. */
 export const SLOTS_TIMEOUT_MS = 1000
+/** How many keys one SCAN visits, whether they match or not. That takes a few milliseconds. */
+const SCAN_COUNT = '5000'
 
 /** Sends one command through a driver. `script` is a SHA-1 for EVALSHA, and the source for EVAL. */
 type SendEval = (
@@ -68,10 +70,8 @@ export async function* scanNode(
 ): AsyncGenerator<readonly string[]> {
   let cursor = '0'
   do {
-    const [next, keys] = (await command('SCAN', cursor, 'MATCH', pattern, 'COUNT', '1000')) as [
-      string,
-      string[],
-    ]
+    const reply = await command('SCAN', cursor, 'MATCH', pattern, 'COUNT', SCAN_COUNT)
+    const [next, keys] = reply as [string, string[]]
     yield keys
     cursor = next
   } while (cursor !== '0')
