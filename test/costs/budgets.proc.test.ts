@@ -7,12 +7,11 @@
  */
 import { beforeAll, describe, expect, test } from 'vitest'
 import { closeAfterTest } from '../harness/helpers/cleanup.ts'
-import { DatabaseServer, POSTGRES } from '../harness/servers/database.ts'
 import type { Counts } from '../harness/servers/meters.ts'
 import * as operations from './operations.ts'
-import type { MeteredServer } from './servers.ts'
-import { startEtcd, startPostgres, startRedis } from './servers.ts'
-import { Testbed } from './testbed.ts'
+import type { MeteredServer } from '../harness/costs/servers.ts'
+import { METERED_SERVERS } from '../harness/costs/servers.ts'
+import { Testbed } from '../harness/costs/testbed.ts'
 
 /** One number holds for both sizes. A pair marks a cost that depends on the size. */
 type Budget = number | readonly [small: number, large: number]
@@ -125,16 +124,14 @@ const BUDGETS: readonly Row[] = [
   },
 ]
 
-const SERVERS = [
-  { column: 'redis', start: startRedis, isMissing: false },
-  { column: 'etcd', start: startEtcd, isMissing: false },
-  { column: 'postgres', start: startPostgres, isMissing: DatabaseServer.isMissing(POSTGRES) },
-] as const
+const COLUMNS = (['redis', 'etcd', 'postgres'] as const).filter(
+  (column) => !METERED_SERVERS[column].isMissing,
+)
 
-describe.each(SERVERS.filter(({ isMissing }) => !isMissing))('$column', ({ column, start }) => {
+describe.each(COLUMNS)('%s', (column) => {
   let server: MeteredServer
   beforeAll(async () => {
-    server = await start()
+    server = await METERED_SERVERS[column].start()
     return () => server.end()
   })
 

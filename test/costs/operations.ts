@@ -7,12 +7,13 @@ import { closeAfterTest } from '../harness/helpers/cleanup.ts'
 import { bindCommands } from '../harness/helpers/commands.ts'
 import type { Counts } from '../harness/servers/meters.ts'
 import { countDuring } from '../harness/servers/meters.ts'
-import type { Testbed } from './testbed.ts'
-import { CLAIM_TIMEOUT_MS, ROUNDS } from './testbed.ts'
+import { holdLocks, repeat } from '../harness/costs/fixtures.ts'
+import type { Testbed } from '../harness/costs/testbed.ts'
+import { CLAIM_TIMEOUT_MS, ROUNDS } from '../harness/costs/testbed.ts'
 
 /** Acquires and releases a lock, while other locks are held. */
 export async function useFreeLock(testbed: Testbed, heldLocks: number): Promise<Counts> {
-  await holdOtherLocks(testbed, heldLocks)
+  await holdLocks(testbed, heldLocks)
   const locks = testbed.connect()
   return testbed.measure(() => locks.run('free', () => {}))
 }
@@ -117,7 +118,7 @@ export async function handOverPermit(testbed: Testbed, permits: number): Promise
 
 /** The first run of a job, which records its schedule, its start and its success. */
 export async function runJob(testbed: Testbed, heldLocks: number): Promise<Counts> {
-  await holdOtherLocks(testbed, heldLocks)
+  await holdLocks(testbed, heldLocks)
   const locks = testbed.connect()
   // A removal would leave a record, so each round has its own job.
   const names = Array.from({ length: 1 + ROUNDS }, (_, index) => `report${index}`)
@@ -132,7 +133,7 @@ export async function runJob(testbed: Testbed, heldLocks: number): Promise<Count
 
 /** Reads the first page of a listing of held locks. */
 export async function listHeldLocks(testbed: Testbed, heldLocks: number): Promise<Counts> {
-  await holdOtherLocks(testbed, heldLocks)
+  await holdLocks(testbed, heldLocks)
   // A page is too large for many rounds.
   await readFirstPage(testbed)
   return countDuring(testbed.server.meter, () => readFirstPage(testbed))
@@ -140,7 +141,7 @@ export async function listHeldLocks(testbed: Testbed, heldLocks: number): Promis
 
 /** Reads the first page of a listing, if only one of many names is in use. */
 export async function listUnusedNames(testbed: Testbed, unusedNames: number): Promise<Counts> {
-  await holdOtherLocks(testbed, 1)
+  await holdLocks(testbed, 1)
   await testbed.server.addUnusedNames!(unusedNames)
   return testbed.measure(() => readFirstPage(testbed))
 }
@@ -167,15 +168,7 @@ async function lineUp(
   }
 }
 
-async function holdOtherLocks(testbed: Testbed, count: number): Promise<void> {
-  await testbed.enqueue(Array.from({ length: count }, (_, index) => `lock:other:${index}`))
-}
-
 async function readFirstPage({ crowd }: Testbed): Promise<void> {
   const { value: page } = await crowd.list(['lock:'], 0)[Symbol.asyncIterator]().next()
   expect(page[0]).toBeDefined()
-}
-
-function repeat(name: string, count: number): string[] {
-  return Array.from({ length: count }, () => name)
 }

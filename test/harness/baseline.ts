@@ -8,11 +8,11 @@ export const BASELINE_COMMIT = '106a8da6da881bcd58dcab61b14518c6bd3c5c3a'
 const root = fileURLToPath(new URL('../..', import.meta.url))
 
 /**
- * Writes the `src/` of a commit into a folder.
+ * Writes the `src/` of a commit, or another of its paths, into a folder.
  *
  * @throws If this copy lacks the commit, as a shallow clone does.
  */
-export function extractSource(commit: string, folder: string): void {
-  const source = execFileSync('git', ['archive', commit, 'src'], { cwd: root, maxBuffer: 2 ** 28 })
+export function extractSource(commit: string, folder: string, path = 'src'): void {
+  const source = execFileSync('git', ['archive', commit, path], { cwd: root, maxBuffer: 2 ** 28 })
   execFileSync('tar', ['-x', '-C', folder], { input: source })
 }

@@ -2,7 +2,12 @@
  * Counts the work of a server, from its own statistics. Unlike a duration, a count does not depend
  * on the machine or its load. A meter counts the work of all clients, except for its own.
  */
+import { once } from 'node:events'
+import { connect } from 'node:net'
+import { text } from 'node:stream/consumers'
 import { Redis } from 'ioredis'
+import type { RowDataPacket } from 'mysql2/promise'
+import { createConnection } from 'mysql2/promise'
 import { Client } from 'pg'
 import type { ServerSpec } from './database.ts'
 import { POSTGRES, withArgs } from './database.ts'
@@ -42,13 +47,35 @@ export function createRedisMeter(url: string): Meter<'scripts' | 'commands'> {
   }
 }
 
-/** Counts the gRPC requests to one member, its Raft commits, and the kilobytes that it sends. */
-export function createEtcdMeter(endpoint: string): Meter<'requests' | 'commits' | 'kB'> {
+/**
+ * Counts the commands that clients send during `work`, without those within scripts. Redis has no
+ * statistic for that, so this reads the output of `MONITOR` afterwards.
+ */
+export async function countRedisRequests(
+  port: number,
+  work: () => Promise<unknown>,
+): Promise<number> {
+  await using socket = connect(port, '127.0.0.1')
+  socket.write('MONITOR\r\n')
+  await once(socket, 'readable')
+  await work()
+  socket.write('QUIT\r\n')
+  return (await text(socket)).match(/^\+[\d.]+ \[\d+ (?!lua\])\S+\] "(?!QUIT")/gm)?.length ?? 0
+}
+
+/**
+ * Counts the gRPC requests to one member, their messages, of which a stream has many, the member's
+ * Raft commits, and the kilobytes that it sends.
+ */
+export function createEtcdMeter(
+  endpoint: string,
+): Meter<'requests' | 'messages' | 'commits' | 'kB'> {
   return {
     async read() {
       const metrics = await (await fetch(`${endpoint}/metrics`)).text()
       return {
         requests: sumMatches(metrics, /^grpc_server_started_total\S* (\S+)/gm),
+        messages: sumMatches(metrics, /^grpc_server_msg_received_total\S* (\S+)/gm),
         commits: sumMatches(metrics, /^etcd_server_proposals_committed_total (\S+)/gm),
         kB: sumMatches(metrics, /^etcd_network_client_grpc_sent_bytes_total (\S+)/gm) / 1000,
       }
@@ -81,6 +108,20 @@ export async function createPostgresMeter(url: string): Promise<Meter<'statement
   }
 }
 
-function sumMatches(text: string, pattern: RegExp): number {
-  return [...text.matchAll(pattern)].reduce((sum, [, number]) => sum + Number(number), 0)
+/** Counts the statements of clients. */
+export async function createMariadbMeter(url: string): Promise<Meter<'statements'>> {
+  const connection = await createConnection(url)
+  let ownCount = 0
+  return {
+    async read() {
+      const [[row]] = await connection.query<RowDataPacket[]>("SHOW GLOBAL STATUS LIKE 'Questions'")
+      ownCount += 1
+      return { statements: Number(row!['Value']) - ownCount }
+    },
+    end: () => connection.end(),
+  }
+}
+
+function sumMatches(stats: string, pattern: RegExp): number {
+  return [...stats.matchAll(pattern)].reduce((sum, [, number]) => sum + Number(number), 0)
 }

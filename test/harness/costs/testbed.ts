@@ -3,15 +3,15 @@
  * stands still, and all leases outlast the tests. So a busy machine does not change the counts.
  */
 import { setImmediate } from 'node:timers/promises'
-import type { Backend, LockRequest } from '../../src/contract.ts'
-import { MAX_CAPACITY } from '../../src/contract.ts'
-import type { Locks } from '../../src/locks.ts'
-import type { Runtime } from '../../src/runtime/runtime.ts'
-import { SimulatedTime } from '../../src/testing/simulated.ts'
-import { HOUR_MS } from '../../src/util/time-units.ts'
-import { connect } from '../harness/connect.ts'
-import type { Counts } from '../harness/servers/meters.ts'
-import { countDuring } from '../harness/servers/meters.ts'
+import type { Backend, LockRequest } from '../../../src/contract.ts'
+import { MAX_CAPACITY } from '../../../src/contract.ts'
+import type { Locks } from '../../../src/locks.ts'
+import type { Runtime } from '../../../src/runtime/runtime.ts'
+import { SimulatedTime } from '../../../src/testing/simulated.ts'
+import { HOUR_MS } from '../../../src/util/time-units.ts'
+import { connect } from '../connect.ts'
+import type { Counts } from '../servers/meters.ts'
+import { countDuring } from '../servers/meters.ts'
 import type { MeteredServer } from './servers.ts'
 
 export const CLAIM_TIMEOUT_MS: number = HOUR_MS
