@@ -15,8 +15,10 @@
  *   first too, and has its own `--help`.
  * - `jobs`: how late 1,000 jobs start that are due together. It must come first too, and has its own
  *   `--help`.
+ * - `features`: the round trips, requests and CPU time of each feature. It must come first too, and
+ *   has its own `--help`.
  * - `pages`: measures nothing, and regenerates the documentation from service.json, contention.json,
- *   scale.json, growth.json and jobs.json in bench/results/.
+ *   scale.json, growth.json, jobs.json and features.json in bench/results/.
  *
  * The default is the first three, on every server, such as redis, etcd, postgres, mysql, mongodb and
  * file. The benchmark starts them itself, under TMPDIR. `npm run servers` installs them.
@@ -29,6 +31,8 @@ import { findSyncguardVersion, readPinnedVersions } from './peers/shared/package
 import { parseScriptArgs } from '../test/harness/processes/parse-script-args.ts'
 import { RedisServer } from '../test/harness/servers/redis.ts'
 import { installPackages } from '../tools/packages.mjs'
+import { runFeatures } from './features/command.ts'
+import { writeFeaturesPage } from './features/page.ts'
 import { runGrowth } from './growth/command.ts'
 import { writeGrowthPage } from './growth/page.ts'
 import { runJobs } from './jobs/command.ts'
@@ -68,6 +72,7 @@ if (process.argv[2] === 'recovery') {
 }
 if (process.argv[2] === 'growth') process.exit(await runGrowth(process.argv.slice(3)))
 if (process.argv[2] === 'jobs') process.exit(await runJobs(process.argv.slice(3)))
+if (process.argv[2] === 'features') process.exit(await runFeatures(process.argv.slice(3)))
 
 const { values: options, positionals } = parseScriptArgs(import.meta.url, {
   allowPositionals: true,
@@ -85,7 +90,7 @@ const known = [...BENCHMARKS, ...groups]
 const unknown = positionals.find((arg) => !known.includes(arg))
 if (unknown !== undefined)
   refuse(
-    `unknown benchmark ${unknown}; expected one of: ${known.join(', ')}, or recovery, growth or jobs as the first word`,
+    `unknown benchmark ${unknown}; expected one of: ${known.join(', ')}, or recovery, growth, jobs or features as the first word`,
   )
 if (!(Number(options.max) >= 1)) refuse(`--max is '${options.max}'; use a number of at least 1`)
 if (!/^[1-9]\d*$/.test(options.rounds ?? '1'))
@@ -221,6 +226,7 @@ if (benchmarks.includes('pages')) {
   writeScalePage([])
   writeGrowthPage([])
   writeJobsPage([])
+  writeFeaturesPage([])
 }
 if (benchmarks.includes('service') && hasGo)
   for (const group of selectedGroups.filter((each) => RIVALS[each]))

@@ -15,7 +15,7 @@ export const SCHEDULERS = {
 export type Server = keyof typeof SCHEDULERS
 export type Scheduler = (typeof SCHEDULERS)[Server][number]
 
-export function startJobs(
+export async function startJobs(
   scheduler: Scheduler,
   options: JobsOptions,
   releaseFolder: string,
@@ -26,9 +26,9 @@ export function startJobs(
     case 'release':
       return startHoldfast(getReleaseModule(releaseFolder), options)
     case 'bullmq':
-      return bullmq.startJobs(options)
+      return void (await bullmq.startJobs(options))
     case 'pg-boss':
-      return pgBoss.startJobs(options)
+      return void (await pgBoss.startJobs(options))
   }
 }
 

@@ -9,12 +9,15 @@ interface Job {
   /** `prevMillis` is the occurrence for which the job scheduler has created this job. */
   readonly opts: { readonly prevMillis: number }
 }
-interface Queue extends EventEmitter {
+interface Closable extends EventEmitter {
+  close(): Promise<void>
+}
+interface Queue extends Closable {
   upsertJobScheduler(id: string, repeat: { pattern: string }): Promise<unknown>
 }
 interface Package {
   readonly Queue: new (name: string, options: object) => Queue
-  readonly Worker: new (name: string, run: (job: Job) => unknown, options: object) => EventEmitter
+  readonly Worker: new (name: string, run: (job: Job) => unknown, options: object) => Closable
 }
 
 const QUEUE = 'jobs'
@@ -26,5 +29,7 @@ export const startJobs: StartJobs = async ({ url, names, cron, onStart, onProble
   const queue = new Queue(QUEUE, { connection }).on('error', onProblem)
   await Promise.all(names.map((name) => queue.upsertJobScheduler(name, { pattern: cron })))
   const run = async ({ name, opts }: Job): Promise<void> => onStart(name, opts.prevMillis)
-  new Worker(QUEUE, run, { connection, concurrency: CONCURRENCY }).on('error', onProblem)
+  const worker = new Worker(QUEUE, run, { connection, concurrency: CONCURRENCY })
+  worker.on('error', onProblem)
+  return { [Symbol.asyncDispose]: () => worker.close().then(() => queue.close()) }
 }

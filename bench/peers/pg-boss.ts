@@ -44,4 +44,5 @@ export const startJobs: StartJobs = async ({ url, names, cron, onStart, onProble
   await boss.work(QUEUE, options, async (jobs) => {
     for (const { data, createdOn } of jobs) onStart(data.name, createdOn.getTime())
   })
+  return { [Symbol.asyncDispose]: () => boss.stop() }
 }

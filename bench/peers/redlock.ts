@@ -47,6 +47,14 @@ export function createContestant(client: unknown, close: () => unknown): Contest
   }
 }
 
+// Features
+
+/** Returns a function that acquires and releases several names at once. */
+export function createMultiLock(client: unknown, names: string[]): () => Promise<unknown> {
+  const locks = new (load('redlock').default)([client])
+  return async () => (await locks.acquire(names, SPEED_TTL_MS)).release()
+}
+
 // Recovery
 
 /** redlock has no default TTL. This is the one in the examples of its README. */

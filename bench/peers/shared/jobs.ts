@@ -17,8 +17,8 @@ export interface JobsOptions {
   readonly onProblem: (problem: unknown) => void
 }
 
-/** Defines the jobs in one replica, and runs them until the process is killed. */
-export type StartJobs = (options: JobsOptions) => Promise<void>
+/** Defines the jobs in one replica, and runs them until the replica is disposed of or killed. */
+export type StartJobs = (options: JobsOptions) => Promise<AsyncDisposable>
 
 /** The jobs that a queue's worker takes at once. The default of 1 would be unfair to a burst. */
 export const CONCURRENCY = 100

@@ -1,0 +1,86 @@
+/**
+ * Measures the round trips, requests and CPU time of each feature, through the library, the CLI and
+ * the dashboard's API. bench/features/README.md explains the results.
+ *
+ * `npm run bench -- features [SERVER …] [FEATURE …] [--quick] [--write]`
+ *
+ * - The servers are redis, etcd, postgres and mysql, which runs only its guard. The benchmark runs
+ *   on Linux, and starts them itself. `npm run servers` installs them.
+ * - The features are the bold words in the tables, such as multi-lock, tick or cli-run.
+ *
+ * The default is all of them, which takes about 8 minutes.
+ *
+ * `--quick` measures only the usual size, and briefly, which only shows that it works. `--write`
+ * replaces the measured results in bench/results/ and in the tables, and keeps the others.
+ */
+import { join } from 'node:path'
+import type { FeatureName } from '../../test/harness/costs/features.ts'
+import { FEATURES, listFeatures } from '../../test/harness/costs/features.ts'
+import type { ServerKind } from '../../test/harness/costs/servers.ts'
+import { METERED_SERVERS, SERVER_KINDS } from '../../test/harness/costs/servers.ts'
+import { parseScriptArgs } from '../../test/harness/processes/parse-script-args.ts'
+import { installPackages } from '../../tools/packages.mjs'
+import { refuse, select } from '../lib/arguments.ts'
+import { home } from '../lib/home.ts'
+import { MACHINE } from '../lib/servers.ts'
+import { buildRelease } from './build-release.ts'
+import { measureFeature } from './measure.ts'
+import { formatFeatureRows, formatFeaturesSections, writeFeaturesPage } from './page.ts'
+import { PEERS } from './peers.ts'
+import type { FeatureResult } from './results.ts'
+
+/** Returns the exit code. */
+export async function runFeatures(args: string[]): Promise<number> {
+  const { values: options, positionals } = parseScriptArgs(import.meta.url, {
+    args,
+    allowPositionals: true,
+    options: {
+      quick: { type: 'boolean', default: false },
+      write: { type: 'boolean', default: false },
+    },
+  })
+  const allFeatures = Object.keys(FEATURES) as FeatureName[]
+  const known: readonly string[] = [...SERVER_KINDS, ...allFeatures]
+  const unknown = positionals.find((arg) => !known.includes(arg))
+  const features = select(allFeatures, positionals)
+  const getFeatures = (group: ServerKind) =>
+    listFeatures(group).filter((name) => features.includes(name))
+  const groups = select(SERVER_KINDS, positionals).filter((each) => getFeatures(each).length > 0)
+  const missing = groups.find((group) => METERED_SERVERS[group].isMissing)
+  if (unknown !== undefined)
+    return refuse(`unknown server or feature ${unknown}; expected one of: ${known.join(', ')}`)
+  if (groups.length === 0) return refuse('these features run on other servers; name no server')
+  if (options.write && options.quick) return refuse('--write needs all sizes; leave out --quick')
+  if (process.platform !== 'linux') return refuse('the benchmark of features runs only on Linux')
+  if (missing)
+    return refuse(`the server for ${missing} is missing; see "Test servers" in tools/README.md`)
+
+  for (const signal of ['SIGINT', 'SIGTERM'] as const) process.once(signal, () => process.exit(1))
+  await installPackages('peers')
+  const release = buildRelease(join(home, 'release'))
+  let exitCode = 0
+  for (const group of groups) {
+    const server = await METERED_SERVERS[group].start()
+    const measured: FeatureResult[] = []
+    for (const name of getFeatures(group))
+      try {
+        console.error(`${name} on ${group} (after ${Math.round(process.uptime())} s)`)
+        // The first feature also warms up the backend and its driver.
+        const warmUpMs = measured.length === 0 ? 2000 : 200
+        const peer = PEERS[name]?.[group]
+        const setup = { server, release, peer, warmUpMs, isQuick: options.quick }
+        const result = await measureFeature(name, setup)
+        console.error(formatFeatureRows(result).join('\n'))
+        measured.push(result)
+      } catch (error) {
+        const command = `npm run bench -- features ${group} ${name}`
+        console.error(`not measured; repeat it with \`${command}\`:`, error)
+        exitCode = 1
+      }
+    await server.end()
+    const result = { group, machine: MACHINE, features: measured }
+    console.log(`${formatFeaturesSections([result])}\n`)
+    if (options.write) writeFeaturesPage([result])
+  }
+  return exitCode
+}
