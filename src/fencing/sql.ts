@@ -8,6 +8,8 @@
  * the check before the commit. On PostgreSQL, the statement also limits how long the transaction
  * may be idle: see `idle-timeout.ts`.
  *
+ * One statement checks many names of a multi-lock, and locks their rows in the order of the names.
+ *
  * The guard never reads `checked_at`. It lets an operator delete the rows of unused names.
  */
 import type { MultiLease } from '../core/lease/lease.ts'
@@ -112,31 +114,44 @@ export function sqlGuard(dialect: SqlDialect, options: SqlGuardOptions = {}): Sq
   return new SqlGuard(dialect, options)
 }
 
+/** A part of a statement, with the values of its placeholders. */
+type Fragment = readonly [sql: string, params: (string | bigint)[]]
+
 interface DialectSyntax {
   /** The table that stores the fencing tokens. */
   readonly table: string
   /** Returns a single, idempotent statement that creates the table with these columns. */
   readonly formatCreateTable: (columns: string) => string
-  /** Returns the placeholder for a parameter, such as `$1` or `?`. */
-  readonly placeholder: (index: number) => string
   /** The column type of the lock name. */
   readonly nameColumnType: string
   /** The column type of `checked_at`. */
   readonly timeColumnType: string
   /** The expression for the server's time, independent of the session's time zone. */
   readonly currentTime: string
-  /**
-   * Whether names are sent hex-encoded, which is independent of the connection's charset. Otherwise
-   * `José` would be two rows for a latin1 and a utf8mb4 connection, and a stale holder on one of
-   * them would not be rejected.
-   */
-  readonly isNameHexEncoded: boolean
+  /** How many names one statement may check. */
+  readonly maxNameCount: number
+  /** Returns the rows that the INSERT proposes for these holders, in their order. */
+  readonly formatRows: (holders: readonly ValidatedHolder[], currentTime: string) => Fragment
   /** Returns the upsert clause that applies these assignments to an existing row. */
   readonly formatUpsertClause: (assignments: string) => string
   /** Returns the expression for the value that the INSERT proposed for a column. */
   readonly formatInsertedValue: (column: 'x' | 's') => string
-  /** Whether the INSERT returns the row. Otherwise a second statement reads it. */
-  readonly hasReturning: boolean
+  /** Returns the statement that reads the stored tokens, if the upsert may not return them. */
+  readonly formatSelect?: (holders: readonly ValidatedHolder[]) => Fragment
+}
+
+/** A shared holder proposes 0 as the greatest exclusive token, which leaves that unchanged. */
+function getExclusiveToken({ fencingToken, mode }: ValidatedHolder): bigint {
+  return mode === 'exclusive' ? fencingToken : 0n
+}
+
+/**
+ * MySQL gets names hex-encoded, which is independent of the connection's charset. Otherwise `José`
+ * would be two rows for a latin1 and a utf8mb4 connection, and a stale holder on one of them would
+ * not be rejected.
+ */
+function getHexName({ fullName }: ValidatedHolder): string {
+  return Buffer.from(fullName).toString('hex')
 }
 
 const DEFAULT_TABLE_SYNTAX = {
@@ -158,11 +173,9 @@ const SHOW_TABLE_SQL = `/*M! SET STATEMENT sql_mode = '' FOR */ SHOW CREATE TABL
 const POSTGRES_SQLITE_SYNTAX = {
   ...DEFAULT_TABLE_SYNTAX,
   nameColumnType: 'TEXT',
-  isNameHexEncoded: false,
   formatUpsertClause: (assignments: string) =>
     `ON CONFLICT (name) DO UPDATE SET ${assignments} RETURNING x, s`,
   formatInsertedValue: (column: 'x' | 's') => `excluded.${column}`,
-  hasReturning: true,
 }
 
 function createPostgresSyntax(schemaName: string): DialectSyntax {
@@ -184,7 +197,19 @@ function createPostgresSyntax(schemaName: string): DialectSyntax {
   ${formatCreateSchema(schemaName)}
   CREATE TABLE ${table} ${columns};
 END $$`,
-    placeholder: (index) => `$${index}`,
+    maxNameCount: Infinity,
+    // Each column is one list, so the statement is the same for any number of names. The documented
+    // `query` for Knex supports only `$1` to `$9`. A name cannot contain a newline.
+    formatRows: (holders, currentTime) => [
+      `SELECT name, x, s, ${currentTime} FROM unnest(string_to_array($1, chr(10)), ` +
+        `string_to_array($2, ',')::bigint[], string_to_array($3, ',')::bigint[]) ` +
+        'WITH ORDINALITY AS holder (name, x, s, place) ORDER BY place',
+      [
+        holders.map(({ fullName }) => fullName).join('\n'),
+        holders.map(getExclusiveToken).join(),
+        holders.map(({ fencingToken }) => fencingToken).join(),
+      ],
+    ],
     timeColumnType: 'TIMESTAMPTZ',
     currentTime: 'statement_timestamp()',
   }
@@ -194,7 +219,12 @@ const DIALECTS: Readonly<Record<SqlDialect, (schemaName: string) => DialectSynta
   postgres: createPostgresSyntax,
   sqlite: () => ({
     ...POSTGRES_SQLITE_SYNTAX,
-    placeholder: () => '?',
+    // SQLite runs in the process, so a statement is no round trip.
+    maxNameCount: 1,
+    formatRows: (holders, currentTime) => [
+      `VALUES (?, ?, ?, ${currentTime})`,
+      holders.flatMap((each) => [each.fullName, getExclusiveToken(each), each.fencingToken]),
+    ],
     timeColumnType: 'TEXT',
     currentTime: 'CURRENT_TIMESTAMP',
   }),
@@ -204,17 +234,30 @@ const DIALECTS: Readonly<Record<SqlDialect, (schemaName: string) => DialectSynta
     // limits index keys to 767 bytes.
     formatCreateTable: (columns) =>
       `${DEFAULT_TABLE_SYNTAX.formatCreateTable(columns)} ENGINE = InnoDB ROW_FORMAT = DYNAMIC`,
-    placeholder: () => '?',
     // `VARBINARY` compares lock names byte by byte. With a text type, many collations would treat
     // `a` and `A` as the same lock. A prefix and a name have up to 512 bytes each.
     nameColumnType: 'VARBINARY(1024)',
     // `TIMESTAMP` ends in 2038.
     timeColumnType: 'DATETIME',
     currentTime: 'UTC_TIMESTAMP()',
-    isNameHexEncoded: true,
-    formatUpsertClause: (assignments) => `ON DUPLICATE KEY UPDATE ${assignments}`,
+    // With the longest names, that is half of MySQL 5.7's default `max_allowed_packet`.
+    maxNameCount: 1000,
+    formatRows: (holders, currentTime) => [
+      `VALUES ${holders.map(() => `(UNHEX(?), ?, ?, ${currentTime})`).join(', ')}`,
+      holders.flatMap((each) => [getHexName(each), getExclusiveToken(each), each.fencingToken]),
+    ],
+    // Only MariaDB 10.5 or later has `RETURNING`, and runs this comment.
+    formatUpsertClause: (assignments) =>
+      `ON DUPLICATE KEY UPDATE ${assignments} /*M!100500 RETURNING x, s */`,
     formatInsertedValue: (column) => `VALUES(${column})`,
-    hasReturning: false,
+    // `FOR UPDATE` reads the current tokens. A plain SELECT could return older ones from the
+    // transaction's snapshot, and let a stale holder pass. With `IN`, the server might scan the
+    // table, and lock the rows of other names.
+    formatSelect(holders) {
+      const sql = `SELECT x, s FROM ${DEFAULT_TABLE_SYNTAX.table} WHERE name = UNHEX(?) FOR UPDATE`
+      const unionSql = holders.map(() => `(${sql})`).join(' UNION ALL ')
+      return [holders.length === 1 ? sql : unionSql, holders.map(getHexName)]
+    },
   }),
 }
 
@@ -225,11 +268,9 @@ export class SqlGuard {
    * or at startup.
    */
   readonly schema: string
-  /** Raises the stored tokens if the new token is accepted. */
-  readonly #upsertSql: string
-  /** Reads the stored tokens, in dialects whose upsert cannot return them. */
-  readonly #selectSql: string | undefined
-  readonly #isNameHexEncoded: boolean
+  readonly #syntax: DialectSyntax
+  /** Raises the stored tokens of each name whose new token is accepted. */
+  readonly #upsertClause: string
   /** `Infinity` if the guard sets no timeout, and `undefined` if the holder determines it. */
   readonly #idleTimeoutMs: number | undefined
   /** On MySQL, true until a check has accepted the engine of the table. */
@@ -244,42 +285,30 @@ export class SqlGuard {
           'transaction; remove the option',
       )
     this.#idleTimeoutMs = dialect === 'postgres' ? idleTimeoutMs : Infinity
+    this.#syntax = DIALECTS[dialect](schemaName)
     const {
       table,
       formatCreateTable,
       nameColumnType,
       timeColumnType,
       currentTime,
-      isNameHexEncoded,
-      placeholder,
       formatUpsertClause,
       formatInsertedValue,
-      hasReturning,
-    } = DIALECTS[dialect](schemaName)
-    // One upsert serves exclusive and shared holders. A shared holder passes 0 for `x` (the
-    // greatest exclusive token), which leaves it unchanged. `s` (the greatest token of any mode) is
-    // raised without a staleness check, because a token above `s` is also above `x`.
+    } = this.#syntax
+    // One upsert serves exclusive and shared holders. `s` (the greatest token of any mode) is raised
+    // without a staleness check, because a token above `s` is also above `x`.
     const x =
       `CASE WHEN ${table}.s <= ${formatInsertedValue('s')} AND ${table}.x < ${formatInsertedValue('x')} THEN ` +
       `${formatInsertedValue('x')} ELSE ${table}.x END`
     const s = `CASE WHEN ${table}.s < ${formatInsertedValue('s')} THEN ${formatInsertedValue('s')} ELSE ${table}.s END`
-    const name = isNameHexEncoded ? `UNHEX(${placeholder(1)})` : placeholder(1)
     this.schema = formatCreateTable(
       `(name ${nameColumnType} PRIMARY KEY, x BIGINT NOT NULL, s BIGINT NOT NULL, ` +
         `checked_at ${timeColumnType} NOT NULL)`,
     )
     const upsertClause = formatUpsertClause(`x = ${x}, s = ${s}, checked_at = ${currentTime}`)
     const idleTimeoutColumn =
-      this.#idleTimeoutMs === Infinity ? '' : `, ${formatIdleTimeoutColumn(placeholder(4))}`
-    this.#upsertSql =
-      `INSERT INTO ${table} (name, x, s, checked_at) VALUES (${name}, ${placeholder(2)}, ` +
-      `${placeholder(3)}, ${currentTime}) ${upsertClause}${idleTimeoutColumn}`
-    // `FOR UPDATE` reads the current tokens. A plain SELECT could return older ones from the
-    // transaction's snapshot, and let a stale holder pass.
-    this.#selectSql = hasReturning
-      ? undefined
-      : `SELECT x, s FROM ${table} WHERE name = ${name} FOR UPDATE`
-    this.#isNameHexEncoded = isNameHexEncoded
+      this.#idleTimeoutMs === Infinity ? '' : `, ${formatIdleTimeoutColumn('$4')}`
+    this.#upsertClause = upsertClause + idleTimeoutColumn
     this.#isEngineCheckPending = dialect === 'mysql'
   }
 
@@ -363,35 +392,58 @@ export class SqlGuard {
     holder: Holder | MultiLease,
     query: SqlQuery<SqlRows | PromiseLike<SqlRows>>,
   ): void | PromiseLike<void> {
-    return listHolders(holder).reduce<void | PromiseLike<void>>(
-      (previous, each) => thenMaybeAsync(previous, () => this.#checkName(each, query)),
-      undefined,
-    )
+    const holders = listHolders(holder)
+    const validated = holders.map(validateHolder)
+    checkFunction(query, 'check')
+    const [first] = holders as [Holder]
+    const timeoutParams =
+      this.#idleTimeoutMs === Infinity
+        ? []
+        : [BigInt(resolveIdleTimeoutMs(first, this.#idleTimeoutMs))]
+    const checkTokens = () =>
+      this.#checkInGroups(validated, this.#syntax.maxNameCount, (group) =>
+        this.#upsert(group, timeoutParams, query),
+      )
+    if (!this.#isEngineCheckPending) return checkTokens()
+    return thenMaybeAsync(query(SHOW_TABLE_SQL, []), (rows) => {
+      assertInnoDb(rows)
+      this.#isEngineCheckPending = false
+      return checkTokens()
+    })
   }
 
-  #checkName(
-    holder: Holder,
-    query: SqlQuery<SqlRows | PromiseLike<SqlRows>>,
+  /**
+   * Checks up to `size` names at a time. The rows of a group do not say which name they belong to,
+   * so a binary search finds the first stale one. Repeating an upsert changes no token.
+   */
+  #checkInGroups(
+    holders: readonly ValidatedHolder[],
+    size: number,
+    upsert: (group: readonly ValidatedHolder[]) => SqlRows | PromiseLike<SqlRows>,
   ): void | PromiseLike<void> {
-    const validated = validateHolder(holder)
-    checkFunction(query, 'check')
-    if (this.#isEngineCheckPending)
-      return thenMaybeAsync(query(SHOW_TABLE_SQL, []), (rows) => {
-        assertInnoDb(rows)
-        this.#isEngineCheckPending = false
-        return this.#checkName(holder, query)
+    const checkGroup = (group: readonly ValidatedHolder[]): void | PromiseLike<void> =>
+      thenMaybeAsync(upsert(group), (rows) => {
+        if (group.length === 1) return assertTokenNotStale(group[0] as ValidatedHolder, rows)
+        if (!areAllNewest(group, rows))
+          return this.#checkInGroups(group, Math.ceil(group.length / 2), upsert)
       })
-    const { fullName, fencingToken, mode } = validated
-    const name = this.#isNameHexEncoded ? Buffer.from(fullName).toString('hex') : fullName
-    const params = [name, mode === 'exclusive' ? fencingToken : 0n, fencingToken]
-    if (this.#idleTimeoutMs !== Infinity)
-      params.push(BigInt(resolveIdleTimeoutMs(holder, this.#idleTimeoutMs)))
-    const upserted = query(this.#upsertSql, params)
-    const selectSql = this.#selectSql
-    if (selectSql === undefined)
-      return thenMaybeAsync(upserted, (rows) => assertTokenNotStale(validated, rows))
-    return thenMaybeAsync(upserted, () =>
-      thenMaybeAsync(query(selectSql, [name]), (rows) => assertTokenNotStale(validated, rows)),
+    let checked: void | PromiseLike<void> = undefined
+    for (let start = 0; start < holders.length; start += size)
+      checked = thenMaybeAsync(checked, () => checkGroup(holders.slice(start, start + size)))
+    return checked
+  }
+
+  /** Records the holders' tokens, and returns the stored tokens of their names, in any order. */
+  #upsert(
+    holders: readonly ValidatedHolder[],
+    timeoutParams: readonly bigint[],
+    query: SqlQuery<SqlRows | PromiseLike<SqlRows>>,
+  ): SqlRows | PromiseLike<SqlRows> {
+    const { table, currentTime, formatRows, formatSelect } = this.#syntax
+    const [rowsSql, params] = formatRows(holders, currentTime)
+    const sql = `INSERT INTO ${table} (name, x, s, checked_at) ${rowsSql} ${this.#upsertClause}`
+    return thenMaybeAsync(query(sql, [...params, ...timeoutParams]), (rows) =>
+      formatSelect && !hasTokens(rows, holders.length) ? query(...formatSelect(holders)) : rows,
     )
   }
 }
@@ -418,6 +470,23 @@ function assertTokenNotStale({ name, fencingToken, mode }: ValidatedHolder, rows
   const maxAny = parseToken(row.s)
   const minAccepted = mode === 'exclusive' ? maxAny : maxExclusive
   if (fencingToken < minAccepted) throw new StaleFencingTokenError(name, fencingToken, minAccepted)
+}
+
+/**
+ * Whether each holder has the greatest token of its name, which no mode rejects. After the upsert,
+ * no `s` is below its holder's token, so equal sums mean that none is above it.
+ */
+function areAllNewest(holders: readonly ValidatedHolder[], rows: SqlRows): boolean {
+  if (!hasTokens(rows, holders.length)) return false
+  const storedSum = rows.reduce<bigint>((sum, row) => sum + parseToken(Object(row).s), 0n)
+  return storedSum === holders.reduce((sum, { fencingToken }) => sum + fencingToken, 0n)
+}
+
+/** Whether a result has this many rows of tokens. For an INSERT, a client may return a summary. */
+function hasTokens(rows: SqlRows, count: number): boolean {
+  return (
+    Array.isArray(rows) && rows.length === count && rows.every((row) => Object(row).s !== undefined)
+  )
 }
 
 /** Without the row lock of InnoDB, a successor could pass the check before this holder commits. */

@@ -87,16 +87,13 @@ export function lowerCaseColumns(rows: unknown): SqlRows {
   )
 }
 
-/** Clients disagree on placeholders. The check has only a name and integers, in order. */
+/** Clients disagree on placeholders. The check has only text and integers, in order. */
 export function inlineParams(
   dialect: ServerDialect,
   sql: string,
   params: readonly (string | bigint)[],
 ): string {
   const { formatName } = TRANSACTION_DIALECTS[dialect]
-  return params.reduce<string>(
-    (text, param) =>
-      text.replace(/\$\d|\?/, typeof param === 'string' ? formatName(param) : String(param)),
-    sql,
-  )
+  const literals = params.map((each) => (typeof each === 'string' ? formatName(each) : `${each}`))
+  return sql.replaceAll(/\$\d|\?/g, (placeholder) => literals.shift() ?? placeholder)
 }
