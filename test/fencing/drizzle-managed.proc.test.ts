@@ -159,6 +159,30 @@ describe.skipIf(DatabaseServer.isMissing(POSTGRES))('Drizzle on postgres.js', ()
     })
   })
 
+  test('a nested transaction fails with an error that it has caught, and undoes its writes', async () => {
+    await transact(async (tx) => {
+      const nested = tx.transaction(async (inner) => {
+        await write(inner)
+        await inner.execute('SELECT 1/0').catch(ignore)
+      })
+      await expect(nested).rejects.toMatchObject({ code: '22012' })
+      await write(tx, 'outer')
+    })
+    expect(await readLog()).toEqual(['outer'])
+  })
+
+  test('nested transactions may be concurrent, and survive a failure of their own nested one', async () => {
+    await transact(async (tx) => {
+      await Promise.all(['a', 'b'].map((what) => tx.transaction(async (one) => write(one, what))))
+      await tx.transaction(async (middle) => {
+        await write(middle, 'c')
+        const failing = middle.transaction((inner) => write(inner).then(() => inner.execute('?')))
+        await expect(failing).rejects.toThrow('?')
+      })
+    })
+    expect(await readLog()).toEqual(['a', 'b', 'c'])
+  })
+
   // The function shortens the timeout itself, so that a busy machine cannot trigger it earlier.
   const expireSession = (tx: Tx) => tx.execute('SET LOCAL idle_in_transaction_session_timeout = 20')
 

@@ -68,6 +68,16 @@ describe.skipIf(DatabaseServer.isMissing(MARIADB))('MariaDB', () => {
     transaction((connection) => guard.check(lease, queryWith(connection))),
   )
 
+  describe('without RETURNING, as on MySQL', () => {
+    testSeveralNames((lease) =>
+      transaction((connection) =>
+        guard.check(lease, (sql, params) =>
+          queryWith(connection)(sql.replace('/*M!100500', '/*'), params),
+        ),
+      ),
+    )
+  })
+
   testGuard(
     async (name): Promise<Register> => {
       await pool.query('INSERT INTO cell VALUES (?, 0, 0)', [name])

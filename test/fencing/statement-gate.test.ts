@@ -2,6 +2,7 @@ import { setImmediate as nextTurn } from 'node:timers/promises'
 import { describe, expect, onTestFinished, test, vi } from 'vitest'
 import { TRANSACTION_DIALECTS } from '../../src/fencing/transaction/dialects.ts'
 import { getStatementText, StatementGate } from '../../src/fencing/transaction/statement-gate.ts'
+import { StatementSender } from '../../src/fencing/transaction/statement-sender.ts'
 
 const LATE = 'of "seat" was used after its function had ended'
 const ignore = (): void => {}
@@ -62,9 +63,14 @@ test("the arguments of an ORM's model call have no SQL text", () => {
 })
 
 test('on MySQL, the late statements of a client that bypasses the gate are read-only', async () => {
-  const execute = async () => [{ autocommit: '1', timeout: '60', readonly: '0' }]
-  const plan = { idleTimeoutMs: 1000, expectsLateStatements: true }
-  const restoreSqls = await TRANSACTION_DIALECTS.mysql.configureSession?.(execute, plan)
+  const transaction = { query: async () => [], lend: () => Promise.reject(new Error('unused')) }
+  const sender = new StatementSender(transaction, async (request) => request())
+  const { restoreSqls } = await TRANSACTION_DIALECTS.mysql.begin(sender, {
+    isBare: false,
+    isolationLevel: undefined,
+    idleTimeoutMs: 1000,
+    expectsLateStatements: true,
+  })
   expect(restoreSqls).toContain('START TRANSACTION READ ONLY')
 })
 

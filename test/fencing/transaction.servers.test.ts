@@ -78,7 +78,7 @@ describe.runIf(server)('on PostgreSQL', () => {
     expect(new Set(run.mock.contexts).size).toBe(1)
   })
 
-  test('a transaction that succeeds sends five statements of the guard', async () => {
+  test('a transaction that succeeds sends three queries of the guard', async () => {
     const pool = openPool()
     const statements: string[] = []
     pool.on('connect', (client) => {
@@ -89,7 +89,7 @@ describe.runIf(server)('on PostgreSQL', () => {
       })
     })
     await postgresGuard(pool).transaction(holder(1n), ignore)
-    expect(statements).toEqual(['BEGIN', 'INSERT', 'SAVEPOINT', 'RELEASE', 'COMMIT'])
+    expect(statements).toEqual(['BEGIN;', 'RELEASE', 'COMMIT'])
   })
 
   test('postgres.js: the function may return an array of queries', async () => {

@@ -107,6 +107,11 @@ export function isInFailedTransaction(error: unknown): boolean {
   return getSqlState(error) === '25P02'
 }
 
+/** Whether MySQL refuses a setting for the next transaction, because one is still open. */
+export function isTransactionInProgress(error: unknown): boolean {
+  return getSqlState(error) === '1568'
+}
+
 /** Whether Prisma 8 refuses a statement because a nested transaction is open. */
 export function isSuspended(error: unknown): boolean {
   return getErrorCode(error) === 'RUNTIME.TRANSACTION_SUSPENDED'

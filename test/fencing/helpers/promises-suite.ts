@@ -214,7 +214,7 @@ export function describePromises(
     })
 
     // postgres.js fails a transaction after any error, except in its own `savepoint`.
-    test.skipIf(clientName.endsWith('postgres.js'))(
+    test.skipIf(clientName === 'postgres.js')(
       'a caught error that leaves the transaction intact does not stop the commit',
       async () => {
         await (
@@ -486,11 +486,11 @@ export function describePromises(
       expect(await readWrites()).toEqual([1])
     })
 
-    // On PostgreSQL, a built-in client sends the only commit.
-    test.runIf(!isPostgres || !isBuiltIn).for([
-      ['the next statement', /./],
-      ["the client's commit", COMMIT],
-    ] as const)(
+    // On PostgreSQL, a built-in client sends only one commit. So does a pool of `mysql2`.
+    const hasTwoCommits = !isBuiltIn || (!isPostgres && !['mysql2', 'Drizzle'].includes(clientName))
+    const laterStatements: [string, RegExp][] = [['the next statement', /./]]
+    if (hasTwoCommits) laterStatements.push(["the client's commit", COMMIT])
+    test.runIf(!isPostgres || !isBuiltIn).for(laterStatements)(
       'resolves if the guard has committed, and the connection is lost at %s',
       async ([, statement]) => {
         const { proxy, guard } = await openProxied()

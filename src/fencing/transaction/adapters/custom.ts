@@ -2,8 +2,9 @@
 import { ArgumentTypeError } from '../../../errors.ts'
 import type { SqlRows } from '../../sql.ts'
 import type { ServerDialect } from '../dialects.ts'
-import { TRANSACTION_DIALECTS } from '../dialects.ts'
-import type { Adapter } from './adapter.ts'
+import type { Adapter, OpenTransaction } from './adapter.ts'
+import { inlineParams } from './inline-params.ts'
+import { isPostgresJsTransaction, pipeline } from './postgres-js.ts'
 import { queryUnlessPostgresJs3 } from './postgres-js-3.ts'
 
 /**
@@ -65,15 +66,18 @@ export function adaptCustom(dialect: ServerDialect, adapter: SqlAdapter<object>)
     isFullyGated: false,
     flush: (tx) => adapter.flush?.(tx as object),
     transact: (use, gate) =>
-      adapter.transact((tx) =>
-        use({
-          async query(sql, params) {
-            const text = inlineParams(dialect, sql, params)
-            return lowerCaseColumns(await queryUnlessPostgresJs3(tx, () => adapter.query(tx, text)))
-          },
+      adapter.transact((tx) => {
+        const query: OpenTransaction['query'] = async (...statement) => {
+          const text = inlineParams(dialect, statement)
+          return lowerCaseColumns(await queryUnlessPostgresJs3(tx, () => adapter.query(tx, text)))
+        }
+        return use({
+          query,
+          queryAll:
+            dialect === 'postgres' && isPostgresJsTransaction(tx) ? pipeline(query) : undefined,
           lend: async (fn) => fn(gate.wrapUnknown(tx)),
-        }),
-      ),
+        })
+      }),
   }
 }
 
@@ -85,15 +89,4 @@ export function lowerCaseColumns(rows: unknown): SqlRows {
       Object.entries(Object(row)).map(([name, value]) => [name.toLowerCase(), value]),
     ),
   )
-}
-
-/** Clients disagree on placeholders. The check has only text and integers, in order. */
-export function inlineParams(
-  dialect: ServerDialect,
-  sql: string,
-  params: readonly (string | bigint)[],
-): string {
-  const { formatName } = TRANSACTION_DIALECTS[dialect]
-  const literals = params.map((each) => (typeof each === 'string' ? formatName(each) : `${each}`))
-  return sql.replaceAll(/\$\d|\?/g, (placeholder) => literals.shift() ?? placeholder)
 }

@@ -2,7 +2,8 @@
 import type { SqlRows } from '../../sql.ts'
 import type { ServerDialect } from '../dialects.ts'
 import type { StatementGate } from '../statement-gate.ts'
-import type { Adapter } from './adapter.ts'
+import type { Adapter, OpenTransaction } from './adapter.ts'
+import { inlineParams } from './inline-params.ts'
 
 export interface PooledConnection {
   query(statement: string | object, params?: unknown[]): Promise<unknown>
@@ -46,17 +47,16 @@ export function adaptPool(
   return {
     source: pool.pool ?? pool,
     isFullyGated: true,
+    isBare: true,
     async transact(use, gate) {
       const connection = await (isPostgres ? pool.connect() : pool.getConnection())
       let isBroken = false
       connection.on('error', ignoreConnectionError)
       try {
-        await connection.query('BEGIN')
         await use({
-          query: (sql, params) => (isPostgres ? queryPg : queryMysql2)(connection, sql, params),
+          ...(isPostgres ? getPgQueries(connection) : getMysql2Queries(connection)),
           lend: (fn) => lend(gate.wrapConnection(connection), fn, gate),
         })
-        await connection.query('COMMIT')
       } catch (error) {
         await connection.query('ROLLBACK').catch(() => (isBroken = true))
         throw error
@@ -72,11 +72,24 @@ export function adaptPool(
 /** Without a listener, a closed connection ends the process. The next statement reports it. */
 export function ignoreConnectionError(): void {}
 
-async function queryPg(connection: PooledConnection, sql: string, params: unknown[]) {
-  return ((await connection.query(sql, params)) as { rows: SqlRows }).rows
+type Queries = Omit<OpenTransaction, 'lend'>
+
+function getPgQueries(connection: PooledConnection): Queries {
+  return {
+    query: async (sql, params) => ((await connection.query(sql, params)) as { rows: SqlRows }).rows,
+    async queryAll(statements) {
+      const sql = statements.map((each) => inlineParams('postgresParameter', each)).join('; ')
+      return ((await connection.query(sql)) as { rows: SqlRows }[]).map(({ rows }) => rows)
+    },
+  }
 }
 
-async function queryMysql2(connection: PooledConnection, sql: string, params: unknown[]) {
-  const statement = { sql, rowsAsArray: false, nestTables: false }
-  return ((await connection.query(statement, params)) as [SqlRows])[0]
+/** `mysql2` does not pipeline, and its option `multipleStatements` is off by default. */
+function getMysql2Queries(connection: PooledConnection): Queries {
+  return {
+    async query(sql, params) {
+      const statement = { sql, rowsAsArray: false, nestTables: false }
+      return ((await connection.query(statement, params)) as [SqlRows])[0]
+    },
+  }
 }

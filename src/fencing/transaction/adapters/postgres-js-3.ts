@@ -6,6 +6,7 @@
  * The driver does not expose its version, so it is recognized by its transactions and its rows.
  */
 import { ArgumentTypeError } from '../../../errors.ts'
+import { isPostgresJsTransaction } from './postgres-js.ts'
 
 /**
  * Runs one of the guard's own statements, the first of which precedes the application's function.
@@ -17,13 +18,13 @@ export async function queryUnlessPostgresJs3<Rows>(
   tx: unknown,
   query: () => PromiseLike<Rows>,
 ): Promise<Rows> {
-  if (isVersion3Transaction(tx)) throw createRefusal()
+  if (isVersion3Transaction(tx)) throw createVersion3Refusal()
   const rows = await query()
-  if (isVersion3Result(rows)) throw createRefusal()
+  if (isVersion3Result(rows)) throw createVersion3Refusal()
   return rows
 }
 
-function createRefusal(): Error {
+export function createVersion3Refusal(): Error {
   return new ArgumentTypeError(
     'postgresGuard needs postgres.js 4 or later: after a lost connection, version 3 can commit a ' +
       'write without a token check. Upgrade the package postgres, or use pg.',
@@ -32,9 +33,7 @@ function createRefusal(): Error {
 
 /** A transaction has `begin` from version 4 on, and also in Bun's client of the same shape. */
 function isVersion3Transaction(tx: unknown): boolean {
-  if (typeof tx !== 'function') return false
-  const { unsafe, savepoint, begin } = Object(tx)
-  return unsafe !== undefined && savepoint !== undefined && begin === undefined
+  return isPostgresJsTransaction(tx) && Object(tx).begin === undefined
 }
 
 /** Covers a wrapper and a reserved connection. Version 4 has these members as inherited getters. */

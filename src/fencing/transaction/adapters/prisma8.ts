@@ -4,9 +4,8 @@
  */
 import { getErrorCode } from '../../../util/error-info.ts'
 import type { SqlRows } from '../../sql.ts'
-import type { Columns } from '../dialects.ts'
-import type { Adapter } from './adapter.ts'
-import { inlineParams } from './custom.ts'
+import type { Adapter, Columns } from './adapter.ts'
+import { inlineParams } from './inline-params.ts'
 
 export interface Prisma8 {
   readonly contract: { readonly target: string }
@@ -34,7 +33,7 @@ export function adaptPrisma8(db: Prisma8): Adapter {
           (tx) =>
             use({
               query: (sql, params, columns) =>
-                queryRaw(tx, inlineParams('postgres', sql, params), columns),
+                queryRaw(tx, inlineParams('postgres', [sql, params]), columns),
               lend: (fn) => fn(gate.wrapUnknown(tx)),
             }),
           // The client's timeout may be shorter than the wait for a paused holder.
