@@ -6,7 +6,7 @@ const linked = ['checks', 'coverage', 'integrations', 'site'].flatMap(listLinks)
 export default {
   ignoreBinaries: [
     ...['bindfs', 'umount', 'wine', 'wineserver', 'cc'],
-    ...['promtool', 'unshare', 'dpkg-query', 'dpkg-deb', 'apt-get', 'mvn'],
+    ...['promtool', 'unshare', 'dpkg-query', 'dpkg-deb', 'apt-get', 'mvn', 'javac'],
     ...['attw', 'knip', 'oxfmt', 'oxlint', 'publint', 'vitepress'],
   ],
   ignoreExportsUsedInFile: { interface: true, type: true },
