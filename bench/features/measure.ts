@@ -36,7 +36,7 @@ const MANY_REQUESTS = 200
 const TURNS: Readonly<Record<NonNullable<Feature['kind']> | 'call', readonly Turn[]>> = {
   call: [count(8), time(TURN_MS), time(TURN_MS), time(TURN_MS)],
   process: [count(1), count(1), count(1)],
-  period: [count(2)],
+  period: [averagePeriods],
 }
 
 export async function measureFeature(name: FeatureName, setup: Setup): Promise<FeatureResult> {
@@ -87,6 +87,15 @@ function count(limit: number): Turn {
     }
     return samples
   }
+}
+
+/** Returns the mean of several periods, because their costs depend on which replica wins a race. */
+async function averagePeriods(...[feature, options]: Parameters<Turn>): ReturnType<Turn> {
+  // Many jobs even each other out.
+  const samples = await count(options.size === 1 ? 5 : 2)(feature, options)
+  const getMean = (unit: keyof Costs): number =>
+    samples.reduce((sum, costs) => sum + (costs[unit] ?? 0), 0) / samples.length
+  return [{ requests: Math.round(getMean('requests')), cpuMs: getMean('cpuMs') }]
 }
 
 /** Repeats the operation on a direct connection, and returns its mean CPU time. */
