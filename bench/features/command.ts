@@ -8,7 +8,7 @@
  *   on Linux, and starts them itself. `npm run servers` installs them.
  * - The features are the bold words in the tables, such as multi-lock, tick or cli-run.
  *
- * The default is all of them, which takes about 8 minutes.
+ * The default is all of them, which takes about 10 minutes.
  *
  * `--quick` measures only the usual size, and briefly, which only shows that it works. `--write`
  * replaces the measured results in bench/results/ and in the tables, and keeps the others.
@@ -66,7 +66,7 @@ export async function runFeatures(args: string[]): Promise<number> {
       try {
         console.error(`${name} on ${group} (after ${Math.round(process.uptime())} s)`)
         // The first feature also warms up the backend and its driver.
-        const warmUpMs = measured.length === 0 ? 2000 : 200
+        const warmUpMs = measured.length === 0 ? 1000 : 150
         const peer = PEERS[name]?.[group]
         const setup = { server, release, peer, warmUpMs, isQuick: options.quick }
         const result = await measureFeature(name, setup)

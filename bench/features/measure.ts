@@ -28,13 +28,16 @@ type Turn = (
   options: StageOptions,
 ) => Promise<readonly Costs[]>
 
-const TURN_MS = 60
+const TURN_MS = 40
 /** An operation with more requests is slow, and its counts vary little, so two samples suffice. */
 const MANY_REQUESTS = 200
 
-/** The CPU time of a call needs turns without the meter, which runs in this process too. */
+/**
+ * The CPU time of a call needs turns without the meter, which runs in this process too. The larger
+ * sizes get only the first two turns.
+ */
 const TURNS: Readonly<Record<NonNullable<Feature['kind']> | 'call', readonly Turn[]>> = {
-  call: [count(8), time(TURN_MS), time(TURN_MS), time(TURN_MS)],
+  call: [count(4), time(TURN_MS), time(TURN_MS), time(TURN_MS)],
   process: [count(1), count(1), count(1)],
   period: [averagePeriods],
 }
@@ -51,9 +54,9 @@ export async function measureFeature(name: FeatureName, setup: Setup): Promise<F
     contestants.push({ name: peer.title, prepare: peer.prepare, build: CURRENT_BUILD, costs: [] })
   const sizes = isQuick ? [feature.usualSize] : getSizes(feature)
   for (const size of sizes) {
-    const needsWarmUp = kind === 'call' && size === feature.usualSize
-    const allTurns = needsWarmUp ? [time(warmUpMs), ...TURNS[kind]] : TURNS[kind]
-    const turns = isQuick ? TURNS[kind].slice(0, kind === 'call' ? 2 : 1) : allTurns
+    const warmUp = kind === 'call' ? [time(warmUpMs)] : []
+    const isThorough = size === feature.usualSize && !isQuick
+    const turns = isThorough ? [...warmUp, ...TURNS[kind]] : TURNS[kind].slice(0, 2)
     const samples = contestants.map((): Costs[] => [])
     const testbed = new Testbed(server)
     try {
@@ -91,8 +94,9 @@ function count(limit: number): Turn {
 
 /** Returns the mean of several periods, because their costs depend on which replica wins a race. */
 async function averagePeriods(...[feature, options]: Parameters<Turn>): ReturnType<Turn> {
-  // Many jobs even each other out.
-  const samples = await count(options.size === 1 ? 5 : 2)(feature, options)
+  // Many jobs even each other out, but their first period may include the start of the replicas.
+  if (options.size > 1) return count(2)(feature, options)
+  const samples = await count(4)(feature, options)
   const getMean = (unit: keyof Costs): number =>
     samples.reduce((sum, costs) => sum + (costs[unit] ?? 0), 0) / samples.length
   return [{ requests: Math.round(getMean('requests')), cpuMs: getMean('cpuMs') }]

@@ -10,6 +10,7 @@ import {
   openPostgresPool,
   openRedis,
   putInEtcd,
+  sleepUntilOccurrence,
   startReplicas,
   UPDATE_STOCK,
 } from '../../test/harness/costs/fixtures.ts'
@@ -139,10 +140,12 @@ function runTransaction(openPool: (stage: Stage) => Promise<() => Promise<SqlCon
 }
 
 function runJobs(title: string, startJobs: StartJobs): Peer {
-  const prepare: Prepare = (stage) => {
+  const prepare: Prepare = async (stage) => {
     const { url, size } = stage
     const options = { url, names: listNames('report', size).map((name) => name.replace(':', '-')) }
-    const { cron } = getSchedule(size)
+    const { cron, periodMs } = getSchedule(size)
+    // BullMQ refuses to define a job again while another replica runs it.
+    await sleepUntilOccurrence(periodMs)
     return startReplicas(stage, async (onStart) =>
       stage.use(await startJobs({ ...options, cron, onStart, onProblem: console.error })),
     )

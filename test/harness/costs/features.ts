@@ -39,7 +39,7 @@ const DETACHED = { detached: true, ttl: TTL } as const
 const BESIDE_HELD_LOCKS = { usualSize: 10, fill: holdLocks }
 const BEHIND_WAITERS = { usualSize: 3, fill: queueWaiters }
 /** Each of these jobs can run once a second. */
-const JOB_COUNT = 20
+const JOB_COUNT = 30
 
 const LOCKS = {
   lock: {

@@ -162,7 +162,7 @@ export async function runYearlyJob(locks: Locks, name: string): Promise<void> {
 }
 
 /** @param offsetMs - Shifts the end of the sleep. The default allows for a timer that is early. */
-function sleepUntilOccurrence(periodMs: number, offsetMs = 5): Promise<void> {
+export function sleepUntilOccurrence(periodMs: number, offsetMs = 5): Promise<void> {
   return sleep(periodMs - ((Date.now() - offsetMs) % periodMs))
 }
 
