@@ -183,6 +183,36 @@ describe.skipIf(DatabaseServer.isMissing(POSTGRES))('Drizzle on postgres.js', ()
     expect(await readLog()).toEqual(['a', 'b', 'c'])
   })
 
+  test('a branch that outlives its failed nested transaction cannot write', async () => {
+    const failed = Promise.withResolvers<void>()
+    await transact(async (tx) => {
+      let branch: Promise<unknown> | undefined
+      const nested = tx.transaction(async (inner) => {
+        await write(inner, 'debit')
+        branch = failed.promise.then(() => write(inner, 'credit'))
+        throw new Error('invalid')
+      })
+      await expect(nested).rejects.toThrow('invalid')
+      failed.resolve()
+      await expect(branch).rejects.toThrow('insert into')
+      await write(tx, 'outer')
+    })
+    expect(await readLog()).toEqual(['outer'])
+  })
+
+  test('a closed connection rejects with its cause, although the function hangs', async () => {
+    const admin = closeAfterTest(open())
+    const terminated = transact(async (tx) => {
+      const [row] = (await tx.execute('SELECT pg_backend_pid() AS pid')) as [{ pid: number }]
+      await admin`SELECT pg_terminate_backend(${row.pid})`
+      await new Promise(ignore)
+    })
+    await expect(terminated).rejects.toMatchObject({
+      code: 'UNAVAILABLE',
+      cause: { code: '57P01' },
+    })
+  })
+
   // The function shortens the timeout itself, so that a busy machine cannot trigger it earlier.
   const expireSession = (tx: Tx) => tx.execute('SET LOCAL idle_in_transaction_session_timeout = 20')
 

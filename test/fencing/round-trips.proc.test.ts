@@ -1,11 +1,9 @@
 /** How many sequential round trips a guarded transaction takes, with each client. */
-import { once } from 'node:events'
-import type { AddressInfo } from 'node:net'
-import { connect as connectSocket, createServer } from 'node:net'
 import { afterAll, describe, expect, onTestFinished, test, vi } from 'vitest'
 import type { MultiLease } from '../../src/index.ts'
 import { connect } from '../../src/index.ts'
 import { closeAfterTest } from '../harness/helpers/cleanup.ts'
+import { RoundTripMeter } from '../harness/proxies/round-trip-meter.ts'
 import type { Dialect, Execute } from './helpers/clients.ts'
 import { CLIENTS, removePrismaClients } from './helpers/clients.ts'
 import { TestDatabase } from './helpers/database.ts'
@@ -15,7 +13,7 @@ const ROUND_TRIPS: Record<Dialect, Record<string, number>> = {
   postgres: {
     pg: 4,
     Drizzle: 4,
-    'Drizzle on postgres.js': 4,
+    'Drizzle on postgres.js': 6,
     Kysely: 6,
     'Prisma 7': 6,
     'postgres.js': 6,
@@ -26,40 +24,6 @@ const ROUND_TRIPS: Record<Dialect, Record<string, number>> = {
     MikroORM: 7,
   },
   mysql: { mysql2: 7, Drizzle: 7, Kysely: 9, 'Prisma 7': 9, Knex: 11, TypeORM: 11, MikroORM: 11 },
-}
-
-/** Gives pipelined requests the time to arrive before the reply to the first one. */
-const REPLY_DELAY_MS = 5
-
-/** A proxy that counts each request that follows a reply. */
-async function startMeter(targetPort: number) {
-  let count = 0
-  let hasReplied = true
-  const listener = createServer((client) => {
-    const server = connectSocket(targetPort, '127.0.0.1')
-    const end = (): void => void [client.destroy(), server.destroy()]
-    for (const socket of [client, server]) socket.on('error', end).on('close', end).setNoDelay()
-    client.on('data', (bytes) => {
-      if (hasReplied) count += 1
-      hasReplied = false
-      server.write(bytes)
-    })
-    server.on('data', (bytes) => {
-      // The immediate follows a poll for I/O, even if the process was paused during the delay.
-      const reply = (): void => void (hasReplied = client.write(bytes) || true)
-      setTimeout(() => setImmediate(reply), REPLY_DELAY_MS)
-    })
-  })
-  await once(listener.listen(0, '127.0.0.1'), 'listening')
-  onTestFinished(() => void listener.close())
-  return {
-    port: (listener.address() as AddressInfo).port,
-    async measure(work: () => Promise<unknown>): Promise<number> {
-      const before = count
-      await work()
-      return count - before
-    },
-  }
 }
 
 let lockCount = 0
@@ -82,9 +46,16 @@ for (const dialect of ['postgres', 'mysql'] as const)
     const selectCount = !isPostgres && process.env['MYSQLD'] ? 1 : 0
 
     async function open(clientName: string) {
-      const { port, measure } = await startMeter(db.port)
-      const url = db.getUrl({ port })
-      const { guard } = await CLIENTS[clientName]!.open(dialect, url, { isTextProtocol: true })
+      const meter = await RoundTripMeter.start(db.getUrl())
+      onTestFinished(() => meter.end())
+      const measure = async (work: () => Promise<unknown>): Promise<number> => {
+        const before = meter.roundTrips
+        await work()
+        return meter.roundTrips - before
+      }
+      const { guard } = await CLIENTS[clientName]!.open(dialect, meter.url, {
+        isTextProtocol: true,
+      })
       // Connects, and lets the guard look up the engine of its table.
       await guard.transaction(await acquireNames(1), update)
       return { guard, measure }

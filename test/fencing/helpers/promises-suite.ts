@@ -214,7 +214,7 @@ export function describePromises(
     })
 
     // postgres.js fails a transaction after any error, except in its own `savepoint`.
-    test.skipIf(clientName === 'postgres.js')(
+    test.skipIf(clientName.endsWith('postgres.js'))(
       'a caught error that leaves the transaction intact does not stop the commit',
       async () => {
         await (

@@ -18,13 +18,13 @@ export async function queryUnlessPostgresJs3<Rows>(
   tx: unknown,
   query: () => PromiseLike<Rows>,
 ): Promise<Rows> {
-  if (isVersion3Transaction(tx)) throw createVersion3Refusal()
+  if (isVersion3Transaction(tx)) throw createRefusal()
   const rows = await query()
-  if (isVersion3Result(rows)) throw createVersion3Refusal()
+  if (isVersion3Result(rows)) throw createRefusal()
   return rows
 }
 
-export function createVersion3Refusal(): Error {
+function createRefusal(): Error {
   return new ArgumentTypeError(
     'postgresGuard needs postgres.js 4 or later: after a lost connection, version 3 can commit a ' +
       'write without a token check. Upgrade the package postgres, or use pg.',
