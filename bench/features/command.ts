@@ -8,7 +8,7 @@
  *   on Linux, and starts them itself. `npm run servers` installs them.
  * - The features are the bold words in the tables, such as multi-lock, tick or cli-run.
  *
- * The default is all of them, which takes about 10 minutes.
+ * The default is all of them, which takes about 11 minutes.
  *
  * `--quick` measures only the usual size, and briefly, which only shows that it works. `--write`
  * replaces the measured results in bench/results/ and in the tables, and keeps the others.

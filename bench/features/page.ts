@@ -7,7 +7,7 @@ import { RELEASE } from '../lib/release.ts'
 import type { FeatureResult, FeaturesResult } from './results.ts'
 
 const RESULTS = new URL('../results/features.json', import.meta.url)
-const COLUMNS = ['N', 'limit', 'round trips', 'requests', 'CPU time, ms']
+const COLUMNS = ['N', 'minimum', 'round trips', 'requests', 'CPU time, ms']
 
 /** Returns a section with one table for each server. */
 export function formatFeaturesSections(results: readonly FeaturesResult[]): string {
