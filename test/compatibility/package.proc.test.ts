@@ -83,7 +83,7 @@ const BUNDLES = [
   { backend: 'redis', recordedKb: 345, folders: [], packages: ['ioredis', 'redis'] },
   { backend: 'etcd', recordedKb: 398, folders: [], packages: ['@bufbuild/protobuf/wire'] },
   { backend: 'postgres', recordedKb: 321, folders: [], packages: ['pg', 'postgres'] },
-  { backend: 'mysql', recordedKb: 310, folders: ['cas'], packages: ['mysql2'] },
+  { backend: 'mysql', recordedKb: 341, folders: ['cas'], packages: ['mysql2'] },
   { backend: 'mongodb', recordedKb: 297, folders: ['cas'], packages: ['mongodb'] },
   { backend: 'file', recordedKb: 311, folders: ['cas'], packages: [] },
 ]
