@@ -10,6 +10,7 @@ import {
   mergeResults,
   updatePage,
 } from './page.ts'
+import { TITLES } from './plot.ts'
 
 /** The published results. They let a later run replace those of a single server. */
 const RESULTS = new URL('../results/contention.json', import.meta.url)
@@ -37,10 +38,14 @@ export function formatContentionTable(results: readonly ContentionResult[]): str
 /** Replaces the published results of the measured servers, and regenerates the table. */
 export function writeContentionPage(measured: readonly ContentionResult[]): void {
   const results = mergeResults(RESULTS, measured)
-  const methods = results.map(
+  const byMethod = Map.groupBy(
+    results,
     ({ holds, windowMs, machine }) =>
       `Medians of ${holds[0]!.libraries[0]!.rounds.length} rounds of ${windowMs / 1000} s, measured with ${machine}.`,
   )
-  const generated = [formatContentionTable(results), [...new Set(methods)].join(' ')]
+  const methods = [...byMethod].map(
+    ([method, servers]) => `- ${servers.map(({ group }) => TITLES[group]).join(', ')}: ${method}`,
+  )
+  const generated = [formatContentionTable(results), methods.join('\n')]
   updatePage('contention --write', () => generated.join('\n\n'))
 }

@@ -55,7 +55,10 @@ export function measureContention(
       workers.set(name, await start(name, PROCESSES))
       // Separate names come first, because a process that starves would not warm up.
       await bounded(callAll(name, 'names', { ms: windowMs / 4 }))
-      for (let left = warmUps; left > 0; left -= 1) {
+    }
+    // In turns, or the first lock would have been idle for minutes when the rounds begin.
+    for (let left = warmUps; left > 0; left -= 1) {
+      for (const name of names) {
         const { rate } = await bounded(measure(name, 0, windowMs))
         console.error(`${group}, contention: warming up ${name}, ${rate} locks/s`)
       }
