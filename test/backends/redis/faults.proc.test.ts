@@ -113,6 +113,10 @@ test('a listing scans the keys once, and only as far as the caller iterates', as
   const locks = closeAfterTest(connect(server.url, { ttl: '1h', requestTimeoutMs: 60_000 }))
   const names = Array.from({ length: 3000 }, (_, index) => `job:${index}`)
   await Promise.all(names.map((name) => locks.acquire(name)))
+  const forOtherKeys = (call: string) =>
+    admin.eval(`for index = 1, 15000 do redis.call(${call}) end`, 0)
+  await forOtherKeys(`'set', 'other:' .. index, 1`)
+  onTestFinished(async () => void (await forOtherKeys(`'del', 'other:' .. index`)))
   const countScans = async (): Promise<number> =>
     Number(/cmdstat_scan:calls=(\d+)/.exec(await admin.info('commandstats'))?.[1] ?? 0)
   const scansBefore = await countScans()
@@ -122,7 +126,7 @@ test('a listing scans the keys once, and only as far as the caller iterates', as
   const fullScanCount = (await countScans()) - scansBefore
   for await (const { name } of locks.admin.list()) if (name) break
   expect((await countScans()) - scansBefore - fullScanCount).toBeLessThan(fullScanCount)
-  // The server returns about a thousand keys at a time.
+  // The server visits about five thousand keys at a time.
   expect(fullScanCount).toBeLessThan(10)
 })
 
