@@ -21,7 +21,7 @@ export const RECIPE_SERVER = 'redis://my-redis'
 /** Every document of the repository. */
 export const documents: readonly string[] = globSync([
   '{*,docs/**/*,examples/*,examples/monitoring/*}.md',
-  'bench/{*,faults/*,growth/*,recovery/*}.md',
+  'bench/{*,faults/*,features/*,growth/*,recovery/*}.md',
   'test/{*,robustness/*,simulation/*}.md',
 ]).map((path) => path.replaceAll('\\', '/'))
 
