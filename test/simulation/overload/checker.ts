@@ -72,7 +72,8 @@ function findSkips(holds: readonly Hold[], { events }: History): Skip[] {
     events.filter((event) => event.kind === 'enqueued'),
     ({ hold }) => hold ?? '',
   )
-  const getEnqueuedAt = ({ id }: Hold): number => entries.get(id)?.[0]?.at ?? Infinity
+  // The entry that counts is the last: on etcd, a reader that has overtaken another takes it back.
+  const getEnqueuedAt = ({ id }: Hold): number => entries.get(id)?.at(-1)?.at ?? Infinity
   return [...groupCalls(holds).values()].flatMap((calls) =>
     calls.flatMap((skipped, index): Skip | [] => {
       const { invoked, failed } = skipped
