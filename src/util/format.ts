@@ -6,6 +6,8 @@
  */
 export const MAX_LABEL_LENGTH = 1000
 
+const MAX_QUOTED_LENGTH = 40
+
 /**
  * Creates the regular expression that matches invisible characters. It is built on demand, because
  * compiling it takes longer than an uncontended lock acquisition.
@@ -71,6 +73,8 @@ export function formatCount(number: number, noun: string = ''): string {
 export function didYouMean(word: string, words: Iterable<string>): string {
   const maxEdits = word.length < 4 ? 1 : 2
   const matches = [...words]
+    // The distance is at least the difference in length, so a huge word costs nothing.
+    .filter((each) => Math.abs(each.length - word.length) <= maxEdits)
     .map((each) => ({ candidate: each, edits: computeEditDistance(word, each) }))
     .filter(({ edits }) => edits <= maxEdits)
   const [nearest] = matches.sort((a, b) => a.edits - b.edits)
@@ -96,9 +100,10 @@ function computeEditDistance(a: string, b: string): number {
  */
 export function describeValue(value: unknown): string {
   if (value === null) return 'null'
-  if (typeof value === 'string' && /:\/\/|:.*@/s.test(value)) return 'a URL'
-  if (typeof value === 'string')
-    return value.length > 40 ? `a string of ${value.length} characters` : `'${value}'`
+  if (typeof value === 'string') {
+    if (value.length > MAX_QUOTED_LENGTH) return `a string of ${value.length} characters`
+    return /:\/\/|:.*@/s.test(value) ? 'a URL' : `'${escapeControlChars(value)}'`
+  }
   if (typeof value === 'number' || typeof value === 'boolean' || value === undefined)
     return String(value)
   if (Array.isArray(value)) return 'an array'
