@@ -403,6 +403,42 @@ for (const [kind, { isMissing, start }] of Object.entries(SERVER_SETUPS))
       await expect(connectWithLongWait(urls.untrusted).acquire('a')).rejects.toMatchObject(error)
     })
 
+    /** Returns a URL whose CA file has other content, or is missing. Redis has no such parameter. */
+    function withCaFile(name: string, change?: (pem: string) => string | Buffer): string {
+      const path = file(`${kind}-${name}`)
+      if (change) writeFileSync(path, change(readFileSync(file('ca.crt'), 'utf8')))
+      return urls.trusted.replace(file('ca.crt'), path)
+    }
+
+    test.skipIf(kind === 'redis')('a CA file may have a BOM and CRLF', async () => {
+      const url = withCaFile('windows.crt', (pem) => `\uFEFF${pem.replaceAll('\n', '\r\n')}`)
+      expect(await connectWithLongWait(url).run('windows', () => 'ran')).toBe('ran')
+    })
+
+    test.skipIf(kind === 'redis').for([
+      ['absent.crt', 'does not exist', undefined],
+      ['empty.crt', 'is empty', () => ''],
+      ['wide.crt', 'cannot be parsed; it must be UTF-8', (pem) => Buffer.from(pem, 'utf16le')],
+    ] as [string, string, Parameters<typeof withCaFile>[1]][])(
+      'the error for the CA file %s says that it %s',
+      async ([name, cause, change]) => {
+        const lock = async () => connectWithLongWait(withCaFile(name, change)).acquire('a')
+        await expect(lock()).rejects.toMatchObject({
+          code: 'INVALID_CONFIG',
+          message: expect.stringContaining(`the CA file ${file(`${kind}-${name}`)} ${cause}`),
+        })
+      },
+    )
+
+    test('the error for an untrusted certificate names an unusable NODE_EXTRA_CA_CERTS', async () => {
+      writeFileSync(file('extra.crt'), '')
+      vi.stubEnv('NODE_EXTRA_CA_CERTS', file('extra.crt'))
+      onTestFinished(() => void vi.unstubAllEnvs())
+      await expect(connectWithLongWait(urls.untrusted).acquire('a')).rejects.toThrow(
+        `NODE_EXTRA_CA_CERTS: the CA file ${file('extra.crt')} is empty`,
+      )
+    })
+
     test('NODE_TLS_REJECT_UNAUTHORIZED=0 does not override a URL that asks for verification', async () => {
       vi.stubEnv('NODE_TLS_REJECT_UNAUTHORIZED', '0')
       onTestFinished(() => void vi.unstubAllEnvs())

@@ -8,17 +8,16 @@
  * `keyPrefix` precedes holdfast's own keys. `lockPrefix` and `electionPrefix` are the full prefixes
  * under which other etcd clients keep their locks and elections.
  */
-import { readFileSync } from 'node:fs'
 import { resolve } from 'node:path'
 import type { UrlErrorFactory } from '../shared/url-error.ts'
 import {
-  checkCertificatePath,
   isCertificateCheckSkipped,
   parseHostList,
   parseKeyPrefix,
   parseQueryParameters,
   splitServerUrl,
 } from '../shared/parse-url.ts'
+import { readCredentialFile } from '../shared/read-credential-file.ts'
 import { createUrlErrorFactory } from '../shared/url-error.ts'
 import type { TlsOptions } from './grpc/connection.ts'
 import type { ClientOptions } from './grpc/client.ts'
@@ -40,7 +39,7 @@ const PARAMETER_EXAMPLES = {
 }
 const TLS_EXAMPLE =
   'etcds://host:2379?ca=ca.crt, and &servername=NAME if the certificate is for another host. To accept any certificate, write ?sslmode=require'
-const TLS_FILE_PARAMETERS: ReadonlySet<string> = new Set(['ca', 'cert', 'key'])
+const TLS_FILE_PARAMETERS = ['ca', 'cert', 'key'] as const
 const TLS_PARAMETERS = [...TLS_FILE_PARAMETERS, 'servername', 'sslmode']
 
 /** @throws BackendError `INVALID_CONFIG`. The message never contains the password. */
@@ -116,20 +115,17 @@ function createTlsOptionsReader(
   parameters: ReadonlyMap<string, string>,
   createUrlError: UrlErrorFactory,
 ): () => TlsOptions {
-  const files = [...TLS_FILE_PARAMETERS].flatMap((name) =>
+  const files = TLS_FILE_PARAMETERS.flatMap((name) =>
     parameters.has(name) ? [[name, resolve(parameters.get(name)!)] as const] : [],
   )
-  for (const [, path] of files) checkCertificatePath(path, createUrlError)
   const verification = parseVerification(parameters, createUrlError)
   const read = (): TlsOptions => ({
     ...verification,
-    ...Object.fromEntries(files.map(([name, path]) => [name, readFileSync(path)])),
+    ...Object.fromEntries(
+      files.map(([name, path]) => [name, readCredentialFile('etcd', name, path)]),
+    ),
   })
-  try {
-    read()
-  } catch (cause) {
-    throw createUrlError(`a certificate or its key cannot be read: ${(cause as Error).message}`)
-  }
+  read()
   return read
 }
 

@@ -52,6 +52,7 @@ import {
   isUnsupportedOptionError,
   toMongoError,
 } from './errors.ts'
+import { readTlsFiles } from './read-tls-files.ts'
 import { DEFAULT_COLLECTION, getVerificationOptions } from './url.ts'
 
 /** A `MongoClient`, a Mongoose instance, or a Mongoose connection. */
@@ -228,6 +229,7 @@ export function createMongoBackend(
       ...lookups.getSocketOptions(),
       ...REQUIRED_OPTIONS,
       ...getVerificationOptions(url),
+      ...readTlsFiles(url),
     })
     assertDriverVersion(client)
     return client

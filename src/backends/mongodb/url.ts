@@ -3,13 +3,13 @@ import type { NameRule } from '../shared/namespace-parameter.ts'
 import { getNamespaceParameter } from '../shared/namespace-parameter.ts'
 import type { UrlErrorFactory } from '../shared/url-error.ts'
 import {
-  checkCertificatePath,
   getOnlyValue,
   isSecurityParameter,
   parseHostList,
   splitQuery,
   splitServerUrl,
 } from '../shared/parse-url.ts'
+import { checkCredentialPath } from '../shared/read-credential-file.ts'
 import { createUrlErrorFactory } from '../shared/url-error.ts'
 
 /** The driver rejects the names that it does not know. They depend on its version. */
@@ -73,7 +73,7 @@ function checkTlsParameters(scheme: string, query: string, invalid: UrlErrorFact
     if (!isTlsChosen) throw invalid(`${name} has no effect without TLS; add tls=true`)
     // Of two names that differ only in case, the driver would use the first.
     getOnlyValue(parameters, new RegExp(`^${name}$`, 'i'), invalid)
-    if (/file$/i.test(name)) checkCertificatePath(value, invalid)
+    if (/file$/i.test(name)) checkCredentialPath('mongodb', value)
   }
 }
 

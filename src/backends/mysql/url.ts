@@ -1,15 +1,9 @@
 /** Parses MySQL and MariaDB URLs, and declares the pool type without importing mysql2. */
-import { readFileSync } from 'node:fs'
 import type { NameRule } from '../shared/namespace-parameter.ts'
 import { getNamespaceParameter } from '../shared/namespace-parameter.ts'
-import type { UrlErrorFactory } from '../shared/url-error.ts'
-import {
-  checkCertificatePath,
-  getOnlyValue,
-  parseHostList,
-  splitQuery,
-  splitServerUrl,
-} from '../shared/parse-url.ts'
+import { getOnlyValue, parseHostList, splitQuery, splitServerUrl } from '../shared/parse-url.ts'
+import type { CredentialKind } from '../shared/read-credential-file.ts'
+import { readCredentialFile } from '../shared/read-credential-file.ts'
 import { decodeUrlPart, createUrlErrorFactory } from '../shared/url-error.ts'
 import { isObject } from '../../util/validate.ts'
 
@@ -102,7 +96,7 @@ export function parseMysqlUrl(url: string): MysqlLocation {
   const tableName = getNamespaceParameter(parameters, 'Table', TABLE_NAME_RULE, invalid)
   const files = Object.entries(FILE_PARAMETERS).flatMap(([option, names]) => {
     const file = getOnlyValue(parameters, names, invalid)
-    return file === undefined ? [] : [[option, file] as const]
+    return file === undefined ? [] : [[option as CredentialKind, file] as const]
   })
   const modes = parameters.filter(([name]) => MODE_PARAMETERS.test(name)).map(([, mode]) => mode)
   if (modes.length === 0 && files.length > 0) modes.push('true')
@@ -111,7 +105,7 @@ export function parseMysqlUrl(url: string): MysqlLocation {
     throw invalid(`ssl=${AMAZON_PROFILE} cannot be combined with certificate files; remove it`)
   if (typeof ssl === 'object')
     for (const [option, path] of files)
-      Object.defineProperty(ssl, option, createFileContentProperty(path, invalid))
+      Object.defineProperty(ssl, option, createFileContentProperty(option, path, ssl))
   return {
     ...address!,
     user,
@@ -177,14 +171,18 @@ function parseDriverTlsOptions(value: string, invalid: (reason: string) => Error
 }
 
 /** Returns a getter that rereads a file for each connection, because certificates are rotated. */
-function createFileContentProperty(path: string, invalid: UrlErrorFactory): PropertyDescriptor {
-  checkCertificatePath(path, invalid)
-  let content = readFileSync(path, 'utf8')
+function createFileContentProperty(
+  kind: CredentialKind,
+  path: string,
+  { passphrase }: { readonly passphrase?: string },
+): PropertyDescriptor {
+  const read = (): string => readCredentialFile('mysql', kind, path, passphrase)
+  let content = read()
   const get = (): string => {
     try {
-      content = readFileSync(path, 'utf8')
+      content = read()
     } catch {
-      // The file may be missing during a rotation. Keep its previous content.
+      // The file may be missing or incomplete during a rotation. Keep its previous content.
     }
     return content
   }

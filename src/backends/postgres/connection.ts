@@ -4,13 +4,13 @@
  * The application's connections are never borrowed. In a busy pool, renewals would wait behind long
  * queries, and inside an open transaction, a lock would be invisible until the commit.
  */
-import { readFileSync } from 'node:fs'
 import { Socket } from 'node:net'
 import type { PostgresDriverModule } from './load-driver.ts'
 import { loadPostgresDriver } from './load-driver.ts'
 import { REQUEST_TIMEOUT_MS } from '../../contract.ts'
 import { BackendError } from '../../errors.ts'
 import type { DriverSocket } from '../shared/catch-parser-errors.ts'
+import { readCredentialFile } from '../shared/read-credential-file.ts'
 import { catchParserErrors } from '../shared/catch-parser-errors.ts'
 import { connectToFirst } from '../shared/connect-to-first.ts'
 import type { AddressOptions } from '../shared/connect-to-host.ts'
@@ -204,7 +204,7 @@ export async function connectToFirstWritableServer(
   }
   // Read the TLS certificate and key files for each connection, because they may be rotated.
   const certificates = Object.fromEntries(
-    tlsFiles.map(([option, path]) => [option, readFileSync(path)]),
+    tlsFiles.map(([option, path]) => [option, readCredentialFile('postgres', option, path)]),
   )
   const negotiateTls = async (
     address: Address,

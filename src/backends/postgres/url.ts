@@ -7,14 +7,10 @@ import { resolve } from 'node:path'
 import { SCHEMA_NAME_RULE } from '../../util/postgres-namespace.ts'
 import { getNamespaceParameter } from '../shared/namespace-parameter.ts'
 import type { Address, QueryParameter } from '../shared/parse-url.ts'
+import type { CredentialKind } from '../shared/read-credential-file.ts'
+import { checkCredentialPath } from '../shared/read-credential-file.ts'
 import type { UrlErrorFactory } from '../shared/url-error.ts'
-import {
-  checkCertificatePath,
-  getOnlyValue,
-  parseHostList,
-  splitQuery,
-  splitServerUrl,
-} from '../shared/parse-url.ts'
+import { getOnlyValue, parseHostList, splitQuery, splitServerUrl } from '../shared/parse-url.ts'
 import { decodeUrlPart, createUrlErrorFactory } from '../shared/url-error.ts'
 
 export interface PostgresLocation {
@@ -23,7 +19,7 @@ export interface PostgresLocation {
   /** The TLS options to try in order, until the server accepts one. `false` means plaintext. */
   readonly tlsAttempts: readonly (object | false)[]
   /** The paths of certificates and keys, by TLS option. */
-  readonly tlsFiles: readonly (readonly [option: string, path: string])[]
+  readonly tlsFiles: readonly (readonly [option: CredentialKind, path: string])[]
   readonly settings: PgSettings
   /** The value of `lockSchema`. Prisma's `schema` says where the application's tables are. */
   readonly schemaName?: string | undefined
@@ -214,8 +210,8 @@ function parseTlsSettings(
     throw invalid('sslcert needs sslkey; for the certificate of a CA, write sslrootcert')
   const tlsFiles = Object.entries(paths).flatMap(([option, path]) => {
     if (path === undefined || path === 'system') return []
-    checkCertificatePath(path, invalid)
-    return [[option, resolve(path)] as const]
+    checkCredentialPath('postgres', path)
+    return [[option as CredentialKind, resolve(path)] as const]
   })
 
   // As in `pg`, a URL that has TLS settings but no mode asks for verified TLS.

@@ -9,6 +9,7 @@ import type { BackendErrorCode } from '../../errors.ts'
 import { BackendError } from '../../errors.ts'
 import type { ConnectionProblem } from './errors.ts'
 import { ConnectionError, parseVersionError } from './errors.ts'
+import { readCredentialFile } from './read-credential-file.ts'
 import { getErrorMessage, isProgrammingError } from '../../util/error-info.ts'
 
 /**
@@ -125,6 +126,18 @@ export function toBackendError(
   let fullMessage = detail
   if (advice !== undefined)
     fullMessage = PERMANENT_RULES.includes(rule) ? `${advice} (${detail})` : `${detail}; ${advice}`
+  if (problem === 'untrusted-certificate') fullMessage += describeUnusableExtraCa()
   if (problem) return new ConnectionError(errorCode, `${kind}: ${fullMessage}`, { cause, problem })
   return new BackendError(errorCode, `${kind}: ${fullMessage}`, { cause })
+}
+
+/** Node reads this file by itself, and ignores it if it cannot parse it. */
+function describeUnusableExtraCa(): string {
+  const path = process.env['NODE_EXTRA_CA_CERTS']
+  try {
+    if (path) readCredentialFile('NODE_EXTRA_CA_CERTS', 'ca', path)
+    return ''
+  } catch (error) {
+    return `. ${getErrorMessage(error)}`
+  }
 }

@@ -211,12 +211,3 @@ export function parseKeyPrefix(
     )
   return keyPrefix
 }
-
-/**
- * Rejects a certificate or a key in place of its path. The error for the missing file would quote
- * the key.
- */
-export function checkCertificatePath(path: string, createUrlError: UrlErrorFactory): void {
-  if (path.includes('-----BEGIN'))
-    throw createUrlError('a certificate or a key is given as text; give the path of its file')
-}

@@ -1,6 +1,8 @@
+import { generateKeyPairSync } from 'node:crypto'
 import { mkdtempSync, rmSync, writeFileSync } from 'node:fs'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
+import { rootCertificates } from 'node:tls'
 import { expect, onTestFinished, test } from 'vitest'
 import { parseEtcdUrl } from '../../../src/backends/etcd/url.ts'
 import { connect } from '../../harness/connect.ts'
@@ -17,23 +19,22 @@ test.each([
 test('credentials and certificate files are parsed', () => {
   const directory = mkdtempSync(join(tmpdir(), 'holdfast-url-'))
   onTestFinished(() => rmSync(directory, { recursive: true, force: true }))
-  for (const name of ['ca', 'cert', 'key']) writeFileSync(join(directory, name), name)
+  const [ca, cert, newCert] = rootCertificates
+  const { privateKey } = generateKeyPairSync('ed25519')
+  const key = String(privateKey.export({ type: 'pkcs8', format: 'pem' })).trim()
+  for (const [name, text] of Object.entries({ ca, cert, key }))
+    writeFileSync(join(directory, name), text!)
   const files = ['ca', 'cert', 'key']
     .map((name) => `${name}=${encodeURIComponent(join(directory, name))}`)
     .join('&')
   const options = parseEtcdUrl(`etcds://us%40er:p%3Ass@a?${files}`)
   expect(options).toMatchObject({ endpoints: ['https://a:2379'], user: 'us@er', password: 'p:ss' })
   const readTlsOptions = options.readTlsOptions as () => unknown
-  const expected = {
-    rejectUnauthorized: true,
-    ca: Buffer.from('ca'),
-    cert: Buffer.from('cert'),
-    key: Buffer.from('key'),
-  }
+  const expected = { rejectUnauthorized: true, ca, cert, key }
   expect(readTlsOptions()).toEqual(expected)
   // A certificate is replaced before it expires.
-  writeFileSync(join(directory, 'cert'), 'new')
-  expect(readTlsOptions()).toEqual({ ...expected, cert: Buffer.from('new') })
+  writeFileSync(join(directory, 'cert'), newCert!)
+  expect(readTlsOptions()).toEqual({ ...expected, cert: newCert })
 })
 
 test.each([
@@ -60,7 +61,7 @@ test.each([
   ['etcd://a?keyPrefix=holdfast/lock/', "inside holdfast's own queues"],
   ['etcd://a?keyPrefix=shop/&lockPrefix=shop/', 'overlaps with the keys under shop/holdfast/'],
   ['etcds://a?cert=me.crt', 'together'],
-  ['etcds://a?ca=/no/such/file', 'a certificate or its key cannot be read'],
+  ['etcds://a?ca=/no/such/file', 'the CA file /no/such/file does not exist'],
 ])('%s is refused', (url, reason) => {
   expect(() => connect(url)).toThrow(
     expect.objectContaining({
@@ -78,7 +79,7 @@ test('connect reads certificates at once, relative to the current directory', as
     rmSync(directory, { recursive: true, force: true })
   })
   process.chdir(directory)
-  writeFileSync('ca.crt', '')
+  writeFileSync('ca.crt', rootCertificates[0]!)
   const locks = closeAfterTest(
     connect('etcds://127.0.0.1:1?ca=./ca.crt', { requestTimeoutMs: 1000 }),
   )
