@@ -5,7 +5,9 @@ import type { Duration } from '../util/duration.ts'
 import { getErrorMessage } from '../util/error-info.ts'
 import { describeValue } from '../util/format.ts'
 import { DAY_MS } from '../util/time-units.ts'
-import { checkType, parseFiniteDuration } from '../util/validate.ts'
+import { checkLength, checkType, parseFiniteDuration } from '../util/validate.ts'
+import { checkTimeZone, refuseMisleadingZone } from './check-time-zone.ts'
+import { unwrapRanges } from './unwrap-ranges.ts'
 import { getOffsetMs } from './utc-offset.ts'
 
 /** Enough to list every second and minute. Each record of a job stores the expression. */
@@ -20,7 +22,6 @@ const INTERVAL_PREFIX = /^\s*@every\b/i
 const MIN_INTERVAL_MS = 1000
 const INTERVAL_ADVICE =
   "an interval is one number with a unit (s, m, h or d), from 1s to 366d, such as '@every 90m'"
-const EXPECTED_ZONE = "an IANA time zone, such as 'Europe/Berlin'"
 
 /**
  * A cron expression and the IANA time zone in which it is read. An interval has the zone `UTC`,
@@ -51,18 +52,25 @@ export interface ScheduleOptions {
  * that another version has started is still listed.
  *
  * @throws `TypeError` if an interval has a time zone.
- * @throws `RangeError` if the expression has a `?`.
+ * @throws `RangeError` if the expression has a `?`, or the zone is a misleading abbreviation.
  */
 export function resolveSchedule(options: ScheduleOptions): Schedule {
   const { cron, timeZone = 'UTC' } = options
+  checkCronText(cron)
   if (isInterval(cron) && options.timeZone !== undefined)
     throw new ArgumentTypeError(
       `timeZone does not apply to ${describeValue(cron)}, which counts from the Unix epoch; remove the time zone, or use a cron expression for a local time`,
     )
   // Quartz and AWS require a `?`. croner would accept it, and misread their weekdays and years.
-  if (typeof cron === 'string' && cron.includes('?'))
+  if (cron.includes('?'))
     throw new ArgumentRangeError(`cron is ${describeValue(cron)}; ${QUESTION_MARK_ADVICE}`)
+  refuseMisleadingZone(timeZone)
   return { cron, timeZone }
+}
+
+function checkCronText(cron: unknown): void {
+  checkType(cron, 'string', 'cron', EXPECTED_CRON)
+  checkLength(cron, 'cron', MAX_CRON_LENGTH)
 }
 
 /** Whether an expression is meant as a fixed interval, such as `@every 35m`. It may be invalid. */
@@ -76,6 +84,7 @@ export function isInterval(cron: unknown): boolean {
  * @throws `TypeError` or `RangeError` if the expression or the zone is invalid.
  */
 export function createCalendar({ cron, timeZone }: Schedule): Calendar {
+  checkCronText(cron)
   checkTimeZone(timeZone)
   if (isInterval(cron)) return createIntervalCalendar(parseIntervalMs(cron))
   const parsed = parseCron(cron, timeZone)
@@ -132,7 +141,7 @@ function parseIntervalMs(cron: string): number {
     const duration = cron.replace(INTERVAL_PREFIX, '').trim() as Duration
     // In floating point, 1.1h is not a whole number of milliseconds.
     const intervalMs = Math.round(parseFiniteDuration(duration, 'the interval'))
-    if (intervalMs >= MIN_INTERVAL_MS && cron.length <= MAX_CRON_LENGTH) return intervalMs
+    if (intervalMs >= MIN_INTERVAL_MS) return intervalMs
   } catch {
     // The advice for other durations, such as '250ms' or a bare number, is wrong for an interval.
   }
@@ -166,12 +175,13 @@ export function createCachedCalendar(schedule: Schedule): Calendar {
   }
 }
 
-function parseCron(cron: unknown, timezone: string): Cron {
-  checkType(cron, 'string', 'cron', EXPECTED_CRON)
+function parseCron(cron: string, timezone: string): Cron {
   try {
     // croner would take a string with a colon for a single date.
     if (cron.includes(':')) throw new Error('it is a time')
-    if (cron.length > MAX_CRON_LENGTH) throw new Error('it is too long')
+    // croner's own error would quote the whole field, with any control characters.
+    const [foreign] = /[^\w\s*,/#+@?-]/u.exec(cron) ?? []
+    if (foreign) throw new Error(`it contains ${describeValue(foreign)}`)
     const pattern = expandSteps(cron)
     // With this rule, a change of summer time neither skips nor repeats a run of `30 2,14 * * *`.
     const parsed = new Cron(pattern, {
@@ -182,12 +192,26 @@ function parseCron(cron: unknown, timezone: string): Cron {
     if (!parsed.nextRun(new Date(0))) throw new Error('it never occurs')
     return parsed
   } catch (cause) {
+    refuseWrappingRanges(cron, timezone)
     const reason = getErrorMessage(cause)
       .replace(/.*\bparts\b.*/, 'it needs five or six fields, or a known name')
       .replaceAll(/^CronPattern: |\.$/g, '')
     const message = `cron is ${describeValue(cron)} (${reason}); pass ${EXPECTED_CRON}`
     throw new ArgumentRangeError(message, { cause })
   }
+}
+
+/**
+ * Schedulers disagree on a range such as `22-2`: Quartz wraps it around, and older versions of cron
+ * skip it. The error shows the list to write, unless that has an error of its own.
+ */
+function refuseWrappingRanges(cron: string, timeZone: string): void {
+  const unwrapped = unwrapRanges(cron)
+  if (unwrapped === cron) return
+  parseCron(unwrapped, timeZone)
+  throw new ArgumentRangeError(
+    `cron is ${describeValue(cron)}, but a range cannot wrap around; write '${unwrapped}'`,
+  )
 }
 
 /**
@@ -205,14 +229,4 @@ function expandSteps(cron: string): string {
     fields[index]!.replaceAll(/(?<=^|,)(\w+)\//g, `$1-${maximum}/`),
   )
   return [...expanded, ...fields.slice(expanded.length)].join(' ')
-}
-
-function checkTimeZone(timeZone: unknown): void {
-  checkType(timeZone, 'string', 'timeZone', EXPECTED_ZONE)
-  try {
-    void new Intl.DateTimeFormat('en-US', { timeZone })
-  } catch (cause) {
-    const message = `unknown time zone ${describeValue(timeZone)}; pass ${EXPECTED_ZONE}`
-    throw new ArgumentRangeError(message, { cause })
-  }
 }

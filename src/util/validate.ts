@@ -66,6 +66,10 @@ export function checkName(name: unknown, argumentName = 'a name'): asserts name 
   checkType(name, 'string', argumentName, "a string, such as 'orders:42'")
   if (name === '')
     throw new ArgumentTypeError(`${argumentName} is empty; use at least one character`)
+  if (name.length > MAX_NAME_BYTES / 3 && Buffer.byteLength(name) > MAX_NAME_BYTES)
+    throw new ArgumentRangeError(
+      `${argumentName} has ${Buffer.byteLength(name)} bytes; the limit is ${MAX_NAME_BYTES} bytes of UTF-8`,
+    )
   if (STRINGIFIED_OBJECT.test(name))
     throw new ArgumentTypeError(
       `${argumentName} contains ${STRINGIFIED_OBJECT.exec(name)?.[0]}, which is the same for all such objects; use the object's ID, and await a promise first`,
@@ -79,11 +83,19 @@ export function checkName(name: unknown, argumentName = 'a name'): asserts name 
     throw new ArgumentTypeError(
       `${argumentName} contains a control character, such as a newline; remove it`,
     )
-  if (name.length > MAX_NAME_BYTES / 3 && Buffer.byteLength(name) > MAX_NAME_BYTES) {
+}
+
+/** Throws unless `prefix` is empty, or could be the start of a name. */
+export function checkPrefix(prefix: unknown): asserts prefix is string {
+  if (prefix !== '') checkName(prefix, 'prefix')
+}
+
+/** Call it before any pattern sees the text, so that a huge one is refused at once. */
+export function checkLength(text: string, argumentName: string, maxLength: number): void {
+  if (text.length > maxLength)
     throw new ArgumentRangeError(
-      `${argumentName} has ${Buffer.byteLength(name)} bytes; the limit is ${MAX_NAME_BYTES} bytes of UTF-8`,
+      `${argumentName} has ${text.length} characters; the limit is ${maxLength}`,
     )
-  }
 }
 
 /** Throws unless `options` is an object whose keys are all in `optionNames`. */
@@ -95,7 +107,7 @@ export function checkOptionNames(
   for (const key of Object.keys(options)) {
     if (!optionNames.has(key))
       throw new ArgumentTypeError(
-        `unknown option '${key}'${didYouMean(key, optionNames) || `; expected one of: ${[...optionNames].join(', ')}`}`,
+        `unknown option ${describeValue(key)}${didYouMean(key, optionNames) || `; expected one of: ${[...optionNames].join(', ')}`}`,
       )
   }
 }
@@ -111,10 +123,7 @@ export function checkAbortSignal(signal: unknown): void {
 export function checkOptionalString(text: unknown, argumentName: string): void {
   if (text === undefined) return
   checkType(text, 'string', argumentName)
-  if (text.length > MAX_LABEL_LENGTH)
-    throw new ArgumentRangeError(
-      `${argumentName} has ${text.length} characters; the limit is ${MAX_LABEL_LENGTH}`,
-    )
+  checkLength(text, argumentName, MAX_LABEL_LENGTH)
 }
 
 /** Throws unless `value` is `undefined` or a boolean. The string `'false'` would count as true. */

@@ -105,7 +105,8 @@ test.for<[cron: unknown, message: string]>([
   ['0 0 1-7 * +1/2', 'or range (min-max/step)'],
   ['2030-01-01T00:00:00', 'it is a time'],
   ['@reboot', 'cron is'],
-  [`${'1,'.repeat(300)}1 * * * *`, 'it is too long'],
+  ['0 9 * * 1–5', "it contains '–'"],
+  ['* * \u001B* * *', "it contains '⟨1b⟩'"],
   [3_600_000, 'cron is 3600000'],
 ])('%j is rejected, with an example that works', ([cron, message]) => {
   const create = () => createCalendar({ cron: cron as string, timeZone: 'UTC' })
@@ -198,11 +199,63 @@ test.for([
   expect(calendar(50 * ms)).toEqual({ start: 50 * ms, end: 51 * ms })
 })
 
-test.for(['', '35', '0s', '999ms', '-1m', '367d', '1h30m', '5 minutes', `${'0'.repeat(512)}1s`])(
+test.for(['', '35', '0s', '999ms', '-1m', '367d', '1h30m', '5 minutes', `${'0'.repeat(400)}1s`])(
   'the interval %j is rejected, with the range and an example',
   (interval) => {
     expect(() => createCalendar({ cron: `@every ${interval}`, timeZone: 'UTC' })).toThrow(
       "from 1s to 366d, such as '@every 90m'",
     )
+  },
+)
+
+test.for([`${'1,'.repeat(300)}1 * * * *`, `@every ${'0'.repeat(512)}1s`])(
+  'a long expression is rejected, with the limit',
+  (cron) => {
+    const message = `cron has ${cron.length} characters; the limit is 512`
+    expect(() => resolveSchedule({ cron })).toThrow(message)
+    expect(() => createCalendar({ cron, timeZone: 'UTC' })).toThrow(message)
+  },
+)
+
+test.for([
+  ['15 22-2 * * *', '15 22-23,0-2 * * *'],
+  ['0 7 * * fri-mon', '0 7 * * FRI,SAT,SUN,MON'],
+  ['0 7 * * 6-1', '0 7 * * SAT,SUN,MON'],
+  ['50-10/7 0 12,21-3/2 * NOV-2 *', '50,57,4 0 12,21,23,1,3 * NOV,DEC,JAN,FEB *'],
+  ['0 0 28-3 * +SAT-MON', '0 0 28-31,1-3 * +SAT,SUN,MON'],
+])('the error for the wrapping range in %j shows %j', ([cron, advised]) => {
+  expect(() => createCalendar({ cron: cron!, timeZone: 'UTC' })).toThrow(
+    expect.objectContaining({
+      code: 'INVALID_ARGUMENT',
+      message: `cron is '${cron}', but a range cannot wrap around; write '${advised}'`,
+    }),
+  )
+})
+
+test.for([
+  ['ART', 'America/Argentina/Buenos_Aires'],
+  ['AST', 'America/Halifax'],
+  ['bst', 'Europe/London'],
+  ['CST', 'America/Chicago'],
+  ['ECT', 'America/Guayaquil'],
+  ['EST', 'America/New_York'],
+  ['IST', 'Asia/Kolkata'],
+  ['MST', 'America/Denver'],
+  ['NST', 'America/St_Johns'],
+  ['SST', 'Asia/Singapore'],
+] as const)(
+  'the zone %s is refused with the advice %s, but a stored one is read',
+  ([zone, meant]) => {
+    const resolve = (timeZone: string) => resolveSchedule({ cron: '0 9 * * *', timeZone })
+    expect(() => resolve(zone)).toThrow(
+      expect.objectContaining({
+        code: 'INVALID_ARGUMENT',
+        message: expect.stringContaining(meant),
+      }),
+    )
+    for (const timeZone of [resolve(meant).timeZone, zone]) {
+      const { end } = createCalendar({ cron: '0 9 * * *', timeZone })(Date.UTC(2027, 6))
+      expect(new Date(end).toLocaleTimeString('en-GB', { timeZone })).toBe('09:00:00')
+    }
   },
 )
