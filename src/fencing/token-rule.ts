@@ -14,7 +14,7 @@
 import type { InternalLease, MultiLease } from '../core/lease/lease.ts'
 import type { Mode } from '../core/request/options.ts'
 import { compareByName } from '../util/compare-by-name.ts'
-import { checkName, checkType, isObject } from '../util/validate.ts'
+import { checkName, checkPrefix, checkType, isObject } from '../util/validate.ts'
 import { ArgumentRangeError, ArgumentTypeError } from '../errors.ts'
 import { describeValue } from '../util/format.ts'
 
@@ -99,7 +99,7 @@ export function validateHolder(holder: Holder): ValidatedHolder {
   checkName(name, "the holder's name")
   const expectedPrefix = "the prefix of the client that acquired the lock, or '' if it has none"
   checkType(prefix, 'string', "the holder's prefix", expectedPrefix)
-  if (prefix !== '') checkName(prefix, 'prefix')
+  checkPrefix(prefix)
   const fullName = prefix + name
   const fencingToken = parseFencingToken(holder.fencingToken)
   switch (mode) {

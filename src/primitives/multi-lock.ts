@@ -6,7 +6,7 @@ import { checkArguments } from '../util/check-arguments.ts'
 import { compareByName } from '../util/compare-by-name.ts'
 import type { Duration } from '../util/duration.ts'
 import type { LeaseLostError } from '../errors.ts'
-import { ArgumentTypeError } from '../errors.ts'
+import { ArgumentRangeError, ArgumentTypeError } from '../errors.ts'
 import type { LeaseHandle, InternalLease, MultiLease } from '../core/lease/lease.ts'
 import { BaseLeaseHandle } from '../core/lease/lease.ts'
 import { CallDeadline } from '../core/request/call-deadline.ts'
@@ -19,6 +19,9 @@ import type { LockClientDependencies } from './lockable.ts'
 import { MultiAcquisition } from './multi-acquisition.ts'
 import { traceAcquisition } from './trace-acquisition.ts'
 
+/** Each name is a lease of its own. Far more would delay the renewals of all other leases. */
+const MAX_NAME_COUNT = 10_000
+
 /** Acquires exclusive locks on all `names`, or on none of them. */
 export async function acquireAll(
   scope: LockClientDependencies,
@@ -27,6 +30,10 @@ export async function acquireAll(
 ): Promise<MultiLease & InternalLease> {
   if (names.length === 0)
     throw new ArgumentTypeError('the list of names is empty; pass at least one')
+  if (names.length > MAX_NAME_COUNT)
+    throw new ArgumentRangeError(
+      `the list has ${names.length} names; the limit is ${MAX_NAME_COUNT}. Lock them in parts, or use one name for the group`,
+    )
   const requests = [...new Set(names)].map((name) =>
     resolveOptions(name, EXCLUSIVE_LOCK_TYPE, options, scope.defaults),
   )

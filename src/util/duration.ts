@@ -3,6 +3,8 @@ import { ArgumentRangeError, ArgumentTypeError } from '../errors.ts'
 import { describeValue } from './format.ts'
 
 const UNIT_MS = { ms: 1, s: 1000, m: 60_000, h: 3_600_000, d: 86_400_000 } as const
+/** Enough for every digit of a computed number, and too little for one that overflows. */
+const MAX_LENGTH = 40
 
 /**
  * Milliseconds as a number, or a string with a unit: `'250ms'`, `'30s'`, `'5m'`, `'1.5h'`, `'1d'`.
@@ -31,14 +33,16 @@ export function parseDuration(value: number | string, optionName: string): numbe
   return value
 }
 
-function parseDurationString(text: string, optionName: string): number {
+function parseDurationString(given: string, optionName: string): number {
+  // A value from a file or an environment variable often ends with a line break.
+  const text = given.length > MAX_LENGTH ? '' : given.trim()
   const match = /^(\d+(?:\.\d+)?)(ms|s|m|h|d)$/.exec(text)
   if (!match) {
     const hint = /^\d+$/.test(text)
       ? ` ('${text}s' for seconds, or the number ${text} for milliseconds)`
       : ''
     throw new ArgumentTypeError(
-      `${optionName} is '${text}'; a duration is a number with a unit: '250ms', '30s', '5m', '1h', '1d'${hint}`,
+      `${optionName} is ${describeValue(given)}; a duration is a number with a unit: '250ms', '30s', '5m', '1h', '1d'${hint}`,
     )
   }
   return Number(match[1]) * UNIT_MS[match[2] as keyof typeof UNIT_MS]

@@ -295,3 +295,13 @@ test('a repeated name is locked once', async () => {
   expect(await multiLease?.release()).toBe('released')
   expect(await isFree('a')).toBe(true)
 })
+
+test('a list may have 10,000 names, and no more', async () => {
+  const { locks } = createWorld()
+  const names = Array.from({ length: 10_001 }, (_, index) => `name${index % 3}`)
+  await expect(locks.acquire(names)).rejects.toMatchObject({
+    code: 'INVALID_ARGUMENT',
+    message: expect.stringContaining('the list has 10001 names; the limit is 10000'),
+  })
+  expect((await locks.acquire(names.slice(1))).names).toEqual(['name0', 'name1', 'name2'])
+})

@@ -2,11 +2,13 @@ import * as fc from 'fast-check'
 import { expect, test } from 'vitest'
 import { parseDuration } from '../../src/util/duration.ts'
 import { describeValue as shown } from '../../src/util/format.ts'
+import { RUN_MULTIPLIER } from '../harness/helpers/settings.ts'
 
 test.each([
   [1.5, 1.5],
   [Infinity, Infinity],
   ['1.5h', 5_400_000],
+  [' 30s\r\n', 30_000],
 ] as const)('%j is %d ms', (value, ms) => {
   expect(parseDuration(value, 'ttl')).toBe(ms)
 })
@@ -19,6 +21,7 @@ test.each([
   ['5S', TypeError, 'a duration is a number with a unit'],
   ['1w', TypeError, "'1h', '1d'"],
   ['x'.repeat(10_000), TypeError, 'a duration is a number with a unit'],
+  [`${'9'.repeat(400)}d`, TypeError, 'ttl is a string of 401 characters; a duration is'],
   [undefined, TypeError, 'ttl is undefined; pass milliseconds as a number'],
 ])('%j is rejected, with the reason', (value, type, message) => {
   const parse = () => parseDuration(value as string, 'ttl')
@@ -54,6 +57,25 @@ test('any input yields a duration of 0 or more, or an error with a code', async 
       }
     }),
   )
+})
+
+test('any text yields a finite duration, or one short line of error without a password', async () => {
+  const pieces = ['1', '0', '.', '-', 'e', 's', 'ms', 'd', ' ', '\n', '\u001B', '9'.repeat(200)]
+  const piece = fc.oneof(fc.constantFrom(...pieces, 'redis://:tulip7@host'), fc.string())
+  const property = fc.property(fc.array(piece, { maxLength: 5 }), (parts) => {
+    let ms
+    try {
+      ms = parseDuration(parts.join(''), 'ttl')
+    } catch (error) {
+      expect(error).toMatchObject({
+        code: 'INVALID_ARGUMENT',
+        message: expect.stringMatching(/^(?!.*tulip7)\P{Cc}{1,400}$/u),
+      })
+      return
+    }
+    expect(ms).toSatisfy(() => Number.isFinite(ms) && ms >= 0)
+  })
+  await fc.assert(property, { numRuns: 1000 * RUN_MULTIPLIER })
 })
 
 test('a value in a message is short, and does not show what it holds', () => {

@@ -21,7 +21,7 @@ test('credentials and certificate files are parsed', () => {
   onTestFinished(() => rmSync(directory, { recursive: true, force: true }))
   const [ca, cert, newCert] = rootCertificates
   const { privateKey } = generateKeyPairSync('ed25519')
-  const key = String(privateKey.export({ type: 'pkcs8', format: 'pem' })).trim()
+  const key = privateKey.export({ type: 'pkcs8', format: 'pem' }).trim()
   for (const [name, text] of Object.entries({ ca, cert, key }))
     writeFileSync(join(directory, name), text!)
   const files = ['ca', 'cert', 'key']

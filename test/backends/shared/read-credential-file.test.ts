@@ -12,7 +12,7 @@ afterAll(() => rmSync(directory, { recursive: true }))
 
 const { privateKey } = generateKeyPairSync('ed25519')
 const exportKey = (encryption = {}): string =>
-  String(privateKey.export({ type: 'pkcs8', format: 'pem', ...encryption })).trim()
+  privateKey.export({ type: 'pkcs8', format: 'pem', ...encryption }).trim()
 const CERTIFICATE = rootCertificates[0]!
 const SAMPLES = Object.entries({
   ca: rootCertificates.join('\n'),
