@@ -4,7 +4,8 @@ import type { LookupTracker } from '../shared/lookup-tracker.ts'
 import type { PgSettings } from './url.ts'
 
 /** The options for one connection attempt to one server, named as in `pg`. */
-export interface ConnectionOptions extends PgSettings, Address {
+export interface ConnectionOptions extends Omit<PgSettings, 'password'>, Address {
+  readonly password: string | (() => string)
   readonly ssl: object | false
 }
 

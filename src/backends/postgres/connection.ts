@@ -21,6 +21,7 @@ import { getErrorCode, getErrorMessage } from '../../util/error-info.ts'
 import { isWorkerd } from '../../runtime/is-workerd.ts'
 import { realRuntime } from '../../runtime/runtime.ts'
 import { createSerialExecutor } from '../shared/serial-executor.ts'
+import type { PasswordLookup } from './pgpass.ts'
 import { findPassword } from './pgpass.ts'
 import type {
   Connection,
@@ -30,10 +31,11 @@ import type {
   Pglite,
   PostgresLike,
 } from './client.ts'
-import { UNCONFIRMED_COMMIT_MESSAGE, toPostgresBackendError } from './errors.ts'
+import { UNCONFIRMED_COMMIT_MESSAGE, explainLoginError, toPostgresBackendError } from './errors.ts'
 import { openPostgresJs, readPostgresJsLocation } from './postgres-js.ts'
 import { assertWritable, isReadOnlyError } from './primary.ts'
 import type { PostgresLocation } from './url.ts'
+import { readVariable } from './variables.ts'
 
 /** Opens a connection. Aborting `closing` closes it, even while it is still connecting. */
 export type ConnectionOpener = (
@@ -194,17 +196,23 @@ export async function connectToFirstWritableServer(
   timeoutMs: number = REQUEST_TIMEOUT_MS,
   load: () => Promise<object> = loadPostgresDriver,
 ): Promise<Connection> {
-  const { addresses, tlsAttempts, tlsFiles, settings } = location
+  const { addresses, tlsAttempts, tlsFiles, passphrase, settings } = location
   const client = (await load()) as PostgresDriverModule
   const common = {
     ...settings,
     // Like psql, default to the OS account. The drivers only read environment variables, which do
     // not name the user under cron.
-    user: settings.user || process.env['PGUSER'] || realRuntime.identity.user,
+    user: settings.user || readVariable('user') || realRuntime.identity.user,
+    database: settings.database || readVariable('dbname'),
+    options: settings.options || readVariable('options'),
+    application_name: settings.application_name || readVariable('application_name'),
   }
   // Read the TLS certificate and key files for each connection, because they may be rotated.
   const certificates = Object.fromEntries(
-    tlsFiles.map(([option, path]) => [option, readCredentialFile('postgres', option, path)]),
+    tlsFiles.map(([option, path]) => [
+      option,
+      readCredentialFile('postgres', option, path, passphrase),
+    ]),
   )
   const negotiateTls = async (
     address: Address,
@@ -216,14 +224,20 @@ export async function connectToFirstWritableServer(
       signal.throwIfAborted()
       const attempt = new AbortController()
       signal.addEventListener('abort', () => attempt.abort())
+      let lookup: PasswordLookup | undefined
+      // The driver calls this only if the server asks for a password.
+      const lookUpPassword = (): string => {
+        lookup = findPassword({ ...common, ...address }, location.passwordFile)
+        return lookup.password
+      }
       try {
-        const password =
-          settings.password || process.env['PGPASSWORD'] || findPassword({ ...common, ...address })
-        const options = { ...common, ...address, password, ssl: tls && { ...certificates, ...tls } }
+        const password = settings.password || readVariable('password') || lookUpPassword
+        const ssl = tls && { ...certificates, passphrase, ...tls }
+        const options = { ...common, ...address, password, ssl }
         const socket = new PgSocket(socketOptions)
         return await openWithDriver(client, options, socket, events, attempt.signal)
       } catch (error) {
-        lastError = error
+        lastError = explainLoginError(error, lookup, location.verificationAdvice)
         attempt.abort()
         // Try the next TLS setting (such as plaintext for `sslmode=prefer`) only after a TLS or
         // `pg_hba.conf` error. After any other error, skip to the next address.

@@ -5,7 +5,8 @@ import { LazyBackend } from '../shared/lazy.ts'
 import { diagnoseCertificateCheck } from '../shared/parse-url.ts'
 import { findApplicationSchema } from './application-schema.ts'
 import type { PostgresLike } from './index.ts'
-import { NO_VERIFY, parsePostgresUrl } from './url.ts'
+import { NO_VERIFY } from './tls-settings.ts'
+import { parsePostgresUrl } from './url.ts'
 
 export const POSTGRES: BackendDefinition = {
   kind: 'postgres',

@@ -1,11 +1,13 @@
 /** Maps errors of PostgreSQL and its drivers to `BackendError`. */
-import type { BackendError } from '../../errors.ts'
+import { BackendError } from '../../errors.ts'
 import type { ErrorRule } from '../shared/error-mapping.ts'
 import { toBackendError } from '../shared/error-mapping.ts'
+import { ConnectionError } from '../shared/errors.ts'
 import { getErrorCode, getErrorMessage } from '../../util/error-info.ts'
 import { DEFAULT_SCHEMA } from '../../util/postgres-namespace.ts'
 import { formatEntryFunctions } from './install.ts'
 import { ISOLATION_ADVICE } from './isolation.ts'
+import type { PasswordLookup } from './pgpass.ts'
 import { isReadOnlyError } from './primary.ts'
 
 /**
@@ -36,6 +38,11 @@ const ERROR_RULES: readonly ErrorRule[] = [
     /password must be a .*string/,
     'PERMISSION_DENIED',
     'the server requires a password; add it to the URL',
+  ],
+  [
+    /^(?:CERT_REVOKED|[A-Z_]*CRL[A-Z_]*) /,
+    'INVALID_CONFIG',
+    "the revocation list in sslcrl, or else ~/.postgresql/root.crl, rejects the server's certificate; update the list, or renew the certificate",
   ],
   [
     /Tenant or user not found/,
@@ -174,4 +181,25 @@ export function toPostgresBackendError(
     code: isReadOnlyError(cause) ? '25006' : getErrorCode(cause),
     isServerReply: isServerError(cause),
   })
+}
+
+/**
+ * Adds the setting or the file that has caused a failed login, which the driver does not know.
+ *
+ * @param lookup - The result from the password file, if the login has needed it.
+ * @param verificationAdvice - Applies if the server's certificate is rejected.
+ */
+export function explainLoginError(
+  cause: unknown,
+  lookup: PasswordLookup | undefined,
+  verificationAdvice: string | undefined,
+): unknown {
+  if (lookup?.password === '')
+    return new BackendError('PERMISSION_DENIED', `postgres: ${lookup.advice}`)
+  const error = toPostgresBackendError(cause)
+  if (lookup && getErrorCode(cause) === '28P01')
+    return new BackendError(error.code, `${error.message}; ${lookup.advice}`, { cause })
+  if (verificationAdvice && error instanceof ConnectionError)
+    return new BackendError(error.code, `${error.message}. ${verificationAdvice}`, { cause })
+  return cause
 }

@@ -1,11 +1,13 @@
 /**
  * Reads passwords from `~/.pgpass`, as `psql` does. `pg` prints a warning when it uses the file
- * itself, and postgres.js does not support it.
+ * itself, and older versions of postgres.js do not support it.
  */
 import { readFileSync, statSync } from 'node:fs'
-import { homedir } from 'node:os'
-import { join } from 'node:path'
+import { getErrorMessage } from '../../util/error-info.ts'
+import { quoteForShell } from '../../util/shell.ts'
 import { IS_WINDOWS } from '../shared/platform.ts'
+import { findDefaultPasswordFile } from './default-files.ts'
+import { readVariable } from './variables.ts'
 
 interface PgpassLookupKey {
   readonly host: string
@@ -14,38 +16,68 @@ interface PgpassLookupKey {
   readonly database?: string | undefined
 }
 
+export interface PasswordLookup {
+  /** Empty if none was found. */
+  readonly password: string
+  /** For a failed login: where the password is from, or why there is none. */
+  readonly advice: string
+}
+
+const MAX_FILE_BYTES = 16 * 1024 * 1024
 /** Splits a line at colons. A backslash escapes a colon or backslash within a field. */
-const FIELD_PATTERN = /(?:^|:)((?:\\.|[^:\\])*)/g
+const FIELD_PATTERN = /(?:^|:)((?:\\.?|[^:\\])*)/g
+/** `localhost` also stands for the default socket directory, which is one of these in `psql`. */
+const DEFAULT_SOCKET_PATTERN = /^(?:\/tmp|(?:\/var)?\/run\/postgresql)$/
 
-export function findPassword({
-  host,
-  port,
-  user,
-  database = user,
-}: PgpassLookupKey): string | undefined {
-  const wanted = [host.startsWith('/') ? 'localhost' : host, String(port), database, user]
-  for (const line of readLinesIfOwnerOnly(getPgpassPath())) {
-    if (line.startsWith('#')) continue
-    const fields = [...line.matchAll(FIELD_PATTERN)].map(([, field]) =>
-      field!.replaceAll(/\\(.)/g, '$1'),
-    )
-    if (wanted.every((value, index) => fields[index] === '*' || fields[index] === value))
-      return fields[4]
+/**
+ * Looks up a password in the password file.
+ *
+ * @param passwordFile - The value of `passfile`.
+ */
+export function findPassword(
+  { host, port, user, database = user }: PgpassLookupKey,
+  passwordFile: string | undefined,
+): PasswordLookup {
+  const path = passwordFile || readVariable('passfile') || findDefaultPasswordFile()
+  if (path === undefined) return notFound('add it to the URL, or set PGPASSWORD')
+  let lines: string[]
+  try {
+    lines = readLines(path)
+  } catch (error) {
+    return notFound(`the password file ${path} cannot be used: ${getErrorMessage(error)}`)
   }
-  return undefined
+  const hosts = DEFAULT_SOCKET_PATTERN.test(host) ? [host, 'localhost'] : [host]
+  const wanted = [hosts, [String(port)], [database], [user]]
+  const entry = lines
+    .filter((line) => !line.startsWith('#'))
+    .map((line) => Array.from(line.matchAll(FIELD_PATTERN), ([, field = '']) => field))
+    .find(
+      (fields) =>
+        fields.length > wanted.length &&
+        wanted.every((values, i) => fields[i] === '*' || values.includes(unescapeField(fields[i]))),
+    )
+  const password = unescapeField(entry?.[wanted.length])
+  if (password) return { password, advice: `the password is from ${path}` }
+  const key = [host, `${port}`, database, user].map((field) => field.replaceAll(/[:\\]/g, '\\$&'))
+  return notFound(`add it to the URL, or begin ${path} with the line \`${key.join(':')}:PASSWORD\``)
 }
 
-function getPgpassPath(): string {
-  const { PGPASSFILE, APPDATA = '' } = process.env
-  return (
-    PGPASSFILE ||
-    (IS_WINDOWS ? join(APPDATA, 'postgresql', 'pgpass.conf') : join(homedir(), '.pgpass'))
-  )
+function notFound(advice: string): PasswordLookup {
+  return { password: '', advice: `the server requires a password; ${advice}` }
 }
 
-/** Like `psql`, ignores a file that the group or other users can access. */
-function readLinesIfOwnerOnly(file: string): readonly string[] {
-  const { mode } = statSync(file, { throwIfNoEntry: false }) ?? {}
-  if (mode === undefined || (!IS_WINDOWS && (mode & 0o077) !== 0)) return []
-  return readFileSync(file, 'utf8').split(/\r?\n/)
+function unescapeField(field = ''): string {
+  return field.replaceAll(/\\(.)/g, '$1')
+}
+
+/** Like `psql`, refuses a file that the group or other users can access. */
+function readLines(path: string): string[] {
+  const stats = statSync(path)
+  if (!stats.isFile()) throw new Error('it is not a regular file')
+  if (stats.size > MAX_FILE_BYTES) throw new Error('it is larger than 16 MiB')
+  if (!IS_WINDOWS && (stats.mode & 0o077) !== 0)
+    throw new Error(
+      `other users have access to it; run \`chmod 600 ${quoteForShell(path) ?? 'FILE'}\``,
+    )
+  return new TextDecoder().decode(readFileSync(path)).split(/\r?\n/)
 }

@@ -22,7 +22,7 @@ import type {
 import { CommitMonitor } from './commit-monitor.ts'
 import { UNCONFIRMED_COMMIT_MESSAGE } from './errors.ts'
 import type { PgSettings, PostgresLocation } from './url.ts'
-import { VERIFY_FULL, getTlsAttempts } from './url.ts'
+import { VERIFY_FULL, getTlsAttempts } from './tls-settings.ts'
 
 /** The undocumented members of postgres.js that the backend uses. */
 export interface PostgresJsInternals {

@@ -1,26 +1,27 @@
 /**
  * Parses a PostgreSQL URL as `psql` does, including its environment variables (`PGHOST`,
- * `PGSSLMODE`, …). Unknown parameters are ignored, because an ORM may share the URL, unless they
- * may concern transport security.
+ * `PGSSLMODE`, …). A URL that leads `psql` and the drivers to different servers is refused. Unknown
+ * parameters are ignored, because an ORM may share the URL, unless they may concern transport
+ * security.
  */
 import { resolve } from 'node:path'
 import { SCHEMA_NAME_RULE } from '../../util/postgres-namespace.ts'
 import { getNamespaceParameter } from '../shared/namespace-parameter.ts'
-import type { Address, QueryParameter } from '../shared/parse-url.ts'
-import type { CredentialKind } from '../shared/read-credential-file.ts'
-import { checkCredentialPath } from '../shared/read-credential-file.ts'
+import type { Address } from '../shared/parse-url.ts'
+import { parseHostList, splitQuery, splitServerUrl } from '../shared/parse-url.ts'
+import { IS_WINDOWS } from '../shared/platform.ts'
 import type { UrlErrorFactory } from '../shared/url-error.ts'
-import { getOnlyValue, parseHostList, splitQuery, splitServerUrl } from '../shared/parse-url.ts'
 import { decodeUrlPart, createUrlErrorFactory } from '../shared/url-error.ts'
+import type { TlsSettings } from './tls-settings.ts'
+import { parseTlsSettings } from './tls-settings.ts'
+import { getVariableName, readVariable } from './variables.ts'
 
-export interface PostgresLocation {
+export interface PostgresLocation extends TlsSettings {
   /** The servers to try, in order. A host that starts with a slash is a Unix socket directory. */
   readonly addresses: readonly Address[]
-  /** The TLS options to try in order, until the server accepts one. `false` means plaintext. */
-  readonly tlsAttempts: readonly (object | false)[]
-  /** The paths of certificates and keys, by TLS option. */
-  readonly tlsFiles: readonly (readonly [option: CredentialKind, path: string])[]
   readonly settings: PgSettings
+  /** The value of `passfile`. */
+  readonly passwordFile?: string | undefined
   /** The value of `lockSchema`. Prisma's `schema` says where the application's tables are. */
   readonly schemaName?: string | undefined
 }
@@ -35,70 +36,34 @@ export interface PgSettings {
   readonly application_name?: string | undefined
 }
 
-export const NO_VERIFY: object = { rejectUnauthorized: false }
-/** Explicit, because NODE_TLS_REJECT_UNAUTHORIZED=0 changes the default. */
-export const VERIFY_FULL: object = { rejectUnauthorized: true }
-const VERIFY_CA = { ...VERIFY_FULL, checkServerIdentity: () => undefined }
+const DEFAULT_PORT = 5432
+
+const VERIFY_ADVICE = 'for verified TLS, set sslmode=verify-full'
 /**
- * The TLS attempts for each `sslmode`, from the weakest mode to the strictest. `no-verify` exists
- * only in Node.js drivers.
- */
-const SSL_MODES = new Map<string, PostgresLocation['tlsAttempts']>([
-  ['disable', [false]],
-  ['allow', [false, NO_VERIFY]],
-  ['prefer', [NO_VERIFY, false]],
-  ['require', [NO_VERIFY]],
-  ['no-verify', [NO_VERIFY]],
-  ['verify-ca', [VERIFY_CA]],
-  ['verify-full', [VERIFY_FULL]],
-])
-/**
- * Parameters that holdfast does not implement, and rejects in the URL and in the environment.
+ * The parameters that holdfast rejects in the URL and in the environment, with what to do instead.
  * Ignoring them could select another server, or be less secure than `psql`.
  */
-const UNSUPPORTED_PARAMETERS = [
-  'hostaddr',
-  'service',
-  'require_auth',
-  'requirepeer',
-  'sslcrl',
-  'sslcrldir',
-  'requiressl',
-  'sslcertmode',
-  'ssl_min_protocol_version',
+const UNSUPPORTED_PARAMETERS = {
+  hostaddr: 'write its address as the host, as in postgres://10.0.0.5/database',
+  service:
+    'write the settings of that service in pg_service.conf as a URL, as in postgres://user@host:5432/database?sslmode=verify-full',
+  require_auth: VERIFY_ADVICE,
+  requirepeer: 'use a socket directory in which only the server may create files',
+  sslcrldir: 'name the revocation list with sslcrl=root.crl',
+  requiressl: VERIFY_ADVICE,
+  ssl_min_protocol_version: `start Node.js with --tls-min-v1.3 if TLS 1.2 is too old; ${VERIFY_ADVICE}`,
+}
+const SECURITY_NAMES = [
+  ...'ssl sslmode sslnegotiation channel_binding gssencmode'.split(' '),
+  ...'sslrootcert sslcrl sslcert sslcertmode sslkey sslpassword'.split(' '),
+  // These two have no effect, and cannot ask for more security.
+  ...'sslsni sslcompression'.split(' '),
+  ...Object.keys(UNSUPPORTED_PARAMETERS),
 ]
-/** The security parameters that have a fixed set of supported values. */
-const SUPPORTED_VALUES = {
-  channel_binding: ['disable', 'prefer', 'require'],
-  gssencmode: ['disable', 'prefer'],
-  sslnegotiation: ['postgres', 'direct'],
-}
 const SECURITY_SYNTAX = {
-  // The last two names have no effect, and cannot ask for more security.
-  names:
-    /^(?:ssl|sslmode|sslrootcert|sslcert|sslkey|sslnegotiation|channel_binding|gssencmode|sslsni|sslcompression)$/,
+  names: new RegExp(`^(?:${SECURITY_NAMES.join('|')})$`),
   example:
-    '?sslmode=verify-full, and add &sslrootcert=ca.pem for a custom CA. To accept any certificate, write ?sslmode=require',
-}
-
-/**
- * Returns the TLS options to try.
- *
- * @param mode - The value of `sslmode`. As in postgres.js, an unknown mode means `verify-full`.
- * @param binding - The value of `channel_binding`.
- * @param rootCert - The value of `sslrootcert`.
- */
-export function getTlsAttempts(
-  mode: string,
-  binding: unknown,
-  rootCert?: string,
-): PostgresLocation['tlsAttempts'] {
-  const attempts = SSL_MODES.get(mode)
-  // Substitute `verify-full` for `channel_binding=require`: both authenticate the server, but only
-  // certificate verification works with every driver.
-  if (!attempts || binding === 'require' || rootCert === 'system') return [VERIFY_FULL]
-  // As in libpq, a root certificate turns on verification of the certificate chain.
-  return attempts.map((tls) => (tls === NO_VERIFY && rootCert !== undefined ? VERIFY_CA : tls))
+    '?sslmode=verify-full, and add &sslrootcert=ca.pem for a custom CA. To accept any certificate, write ?sslmode=require, without ssl=true',
 }
 
 /**
@@ -117,50 +82,97 @@ export function parsePostgresUrl(url: string): PostgresLocation {
   if (query.includes('@'))
     throw invalid('there is an @ after the question mark; write @ and ? as %40 and %3F')
   const pairs = splitQuery(query, SECURITY_SYNTAX, invalid)
+  const schemaName = getNamespaceParameter(pairs, 'Schema', SCHEMA_NAME_RULE, invalid)
+  // The protocol ends a string at this byte, so the rest would become other startup parameters.
+  if (url.includes('%00')) throw invalid('the URL contains %00; write a percent sign as %25')
   const parameters = new Map(pairs)
-  for (const name of UNSUPPORTED_PARAMETERS) {
-    if (parameters.has(name)) throw invalid(`${name} is not supported; remove it from the URL`)
-    const variable = getVariableName(name)
-    if (process.env[variable])
-      throw invalid(
-        `${variable} is not supported; unset this variable. For verified TLS, set PGSSLMODE=verify-full`,
-      )
+  for (const [name, advice] of Object.entries(UNSUPPORTED_PARAMETERS)) {
+    if (parameters.has(name)) throw invalid(`${name} is not supported; remove it, and ${advice}`)
+    if (readVariable(name))
+      throw invalid(`${getVariableName(name)} is not supported; unset this variable, and ${advice}`)
   }
-  const getSetting = (key: string): string | undefined =>
-    parameters.get(key) || process.env[getVariableName(key)] || undefined
+  const database = decodeUrlPart(path.slice(1), invalid)
+  const hasPort = /:\d+(?:,|$)/.test(hosts)
+  const urlParts = { host: hosts, port: hasPort, user, dbname: database, options: '' }
+  // For `psql`, an empty parameter resets a setting to its built-in default. `pg` skips it.
+  for (const [name, part] of Object.entries(urlParts))
+    if (parameters.get(name) === '' && (part || readVariable(name)))
+      throw invalid(`${name} is empty; give it a value, or remove it`)
 
-  const ports = (getSetting('port') ?? '5432').split(',').map(Number)
-  if (!ports.every((port) => port > 0 && port < 65_536))
-    throw invalid('the port must be a number from 1 to 65535')
-  // A socket path may contain colons, so hosts from `host` or `PGHOST` are not split at a port.
-  const hostList = hosts === '' ? getSetting('host') : parameters.get('host')
-  const authority = parseHostList(hosts || 'localhost', ports[0]!, invalid)
-  // The parameters `host` and `port` each override only their own part of `host:port`.
-  const hostNames = hostList
-    ? hostList.split(',')
-    : authority.map(({ host }) => decodeUrlPart(host, invalid))
-  const hasOwnPorts = /:\d+(?:,|$)/.test(hosts) && !parameters.get('port')
-  const hostPorts = hasOwnPorts ? authority.map(({ port }) => port) : ports
-  const addresses = hostNames.map((host, index) => ({
-    host,
-    port: hostPorts[index] ?? hostPorts[0]!,
-  }))
-
-  const { sslnegotiation, ...tls } = parseTlsSettings(pairs, invalid)
-
+  const addresses = parseAddresses(hosts, parameters, invalid)
+  const hasTcpAddress = addresses.some(({ host }) => !host.startsWith('/'))
+  const { sslnegotiation, ...tls } = parseTlsSettings(pairs, hasTcpAddress, invalid)
+  const passwordFile = parameters.get('passfile')
   return {
     addresses,
     ...tls,
-    schemaName: getNamespaceParameter(pairs, 'Schema', SCHEMA_NAME_RULE, invalid),
+    schemaName,
+    passwordFile: passwordFile && resolve(passwordFile),
     settings: {
       user: parameters.get('user') || user,
       password: parameters.get('password') || password,
-      database: parameters.get('dbname') || decodeUrlPart(path.slice(1), invalid),
+      database: parameters.get('dbname') || database,
       options: parameters.get('options'),
       sslnegotiation,
       application_name: parameters.get('application_name'),
     },
   }
+}
+
+/** Pairs hosts with ports. The parameters `host` and `port` each override only their own part. */
+function parseAddresses(
+  hosts: string,
+  parameters: ReadonlyMap<string, string>,
+  invalid: UrlErrorFactory,
+): Address[] {
+  // The port 0 marks a host that has none.
+  const authority = hosts === '' ? [] : parseHostList(hosts, 0, invalid)
+  // A socket path may contain colons, so hosts from `host` or `PGHOST` are not split at a port.
+  const hostList =
+    parameters.get('host') || (hosts === '' && (readVariable('host') || getDefaultHost(invalid)))
+  const hostNames = hostList
+    ? hostList.split(',').map((host) => host || getDefaultHost(invalid))
+    : authority.map(({ host }) => decodeUrlPart(host, invalid))
+  if (hostNames.some((host) => host.startsWith('@')))
+    throw invalid(
+      'host (or PGHOST) is an abstract socket, which is not supported; write localhost, or a directory, as in ?host=/var/run/postgresql',
+    )
+  const ports = parsePorts(authority, parameters.get('port'), invalid)
+  if (ports.length > 1 && ports.length !== hostNames.length)
+    throw invalid(
+      `port (or PGPORT) lists ${ports.length} ports, but the number of hosts is ${hostNames.length}; write host:port,host:port`,
+    )
+  return hostNames.map((host, index) => ({ host, port: ports[index] ?? ports[0]! }))
+}
+
+/** Except on Windows, `psql` defaults to a socket in a directory that only its build knows. */
+function getDefaultHost(invalid: UrlErrorFactory): string {
+  if (IS_WINDOWS) return 'localhost'
+  throw invalid(
+    'a host is missing, which means localhost to pg, but a Unix socket to psql; write postgres://localhost/database, or add ?host=/var/run/postgresql',
+  )
+}
+
+/** Returns one port for all hosts, or one for each. */
+function parsePorts(
+  authority: readonly Address[],
+  parameter: string | undefined,
+  invalid: UrlErrorFactory,
+): number[] {
+  const defaultPorts = readVariable('port') ?? `${DEFAULT_PORT}`
+  const hasOwnPorts = authority.length > 1 || authority.some(({ port }) => port !== 0)
+  if (parameter || !hasOwnPorts)
+    return (parameter || defaultPorts).split(',').map((text) => {
+      const port = /^\d{1,5}$/.test(text.trim()) ? Number(text) : 0
+      if (port > 0 && port < 65_536) return port
+      throw invalid('the port must be a number from 1 to 65535, also in PGPORT')
+    })
+  return authority.map(({ port }) => {
+    if (port !== 0 || Number(defaultPorts) === DEFAULT_PORT) return port || DEFAULT_PORT
+    throw invalid(
+      'psql ignores PGPORT for a list of hosts, and other clients do not; write host:port,host:port',
+    )
+  })
 }
 
 /**
@@ -177,81 +189,4 @@ export function findSchemaName(url: string): string | undefined {
       'drivers disagree about the parameters database and dbname; put the database in the path, as in postgres://host/shop',
     )
   return getNamespaceParameter(parameters, 'Schema', SCHEMA_NAME_RULE, invalid)
-}
-
-/** Returns the environment variable for a URL parameter, such as `PGSSLMODE` for `sslmode`. */
-function getVariableName(parameter: string): string {
-  return `PG${parameter.replaceAll('_', '').toUpperCase()}`
-}
-
-/** Reads the TLS settings. Each one comes from the URL, or else from its environment variable. */
-function parseTlsSettings(
-  parameters: readonly QueryParameter[],
-  invalid: UrlErrorFactory,
-): Pick<PostgresLocation, 'tlsAttempts' | 'tlsFiles'> & Pick<PgSettings, 'sslnegotiation'> {
-  const getSetting = (name: string): string | undefined =>
-    getOnlyValue(parameters, new RegExp(`^${name}$`), invalid) ??
-    (process.env[getVariableName(name)] || undefined)
-  for (const [name, values] of Object.entries(SUPPORTED_VALUES)) {
-    const value = getSetting(name)
-    if (value !== undefined && !values.includes(value))
-      throw invalid(
-        `${name} (or ${getVariableName(name)}) must be one of ${values.join(', ')}. For verified TLS, write ?sslmode=verify-full`,
-      )
-  }
-
-  const paths = {
-    ca: getSetting('sslrootcert'),
-    cert: getSetting('sslcert'),
-    key: getSetting('sslkey'),
-  }
-  // In a URL for Prisma, `sslcert` is the CA certificate.
-  if (paths.cert !== undefined && paths.key === undefined)
-    throw invalid('sslcert needs sslkey; for the certificate of a CA, write sslrootcert')
-  const tlsFiles = Object.entries(paths).flatMap(([option, path]) => {
-    if (path === undefined || path === 'system') return []
-    checkCredentialPath('postgres', path)
-    return [[option as CredentialKind, resolve(path)] as const]
-  })
-
-  // As in `pg`, a URL that has TLS settings but no mode asks for verified TLS.
-  const isTlsImplied = parameters.some((pair) =>
-    /^ssl(?:rootcert=|cert=|key=|negotiation=direct)/.test(pair.join('=')),
-  )
-  const environment = ['sslmode', 'ssl']
-    .map((name) => [name, process.env[getVariableName(name)] ?? ''] as const)
-    .filter(([, value]) => value !== '')
-  const mode =
-    getStrictestMode(parameters, invalid) ??
-    (isTlsImplied ? 'verify-full' : getStrictestMode(environment, invalid)) ??
-    'prefer'
-  const tlsAttempts = getTlsAttempts(mode, getSetting('channel_binding'), paths.ca)
-  const sslnegotiation = getSetting('sslnegotiation')
-  if (sslnegotiation === 'direct' && tlsAttempts.includes(false))
-    throw invalid('sslnegotiation=direct needs TLS; write sslmode=verify-full')
-  return { tlsAttempts, tlsFiles, sslnegotiation }
-}
-
-/**
- * Returns the strictest mode that `sslmode` and `ssl` name. A URL that several drivers share can
- * have both.
- *
- * Unlike `psql`, the Node.js drivers verify the certificate with `ssl=true`, and holdfast must not
- * be less secure than the application that shares its URL.
- */
-function getStrictestMode(
-  parameters: readonly QueryParameter[],
-  invalid: UrlErrorFactory,
-): string | undefined {
-  const knownModes = [...SSL_MODES.keys()]
-  const modes = parameters.flatMap(([name, value]) => {
-    if (name !== 'sslmode' && name !== 'ssl') return []
-    if (name === 'ssl' && /^(?:false|0)$/.test(value)) return []
-    if (name === 'ssl' && /^(?:true|1)$/.test(value)) return ['verify-full']
-    if (SSL_MODES.has(value)) return [value]
-    throw invalid(
-      `${name} (or ${getVariableName(name)}) has an unknown value; sslmode must be one of ${knownModes.join(', ')}`,
-    )
-  })
-  return knownModes.findLast((mode) => modes.includes(mode))
 }

@@ -20,6 +20,7 @@ import { findServer } from '../../../tools/servers.mjs'
 import { CliProcess } from '../../harness/helpers/cli.ts'
 import { createCertificates } from '../../harness/servers/certificates.ts'
 import { DatabaseServer, POSTGRES } from '../../harness/servers/database.ts'
+import { freePort } from '../../harness/servers/free-port.ts'
 import { startPostgresStandby } from '../../harness/servers/replication.ts'
 import { closeAfterTest } from '../../harness/helpers/cleanup.ts'
 import { LookupTracker } from '../../../src/backends/shared/lookup-tracker.ts'
@@ -58,8 +59,10 @@ const isMissing = DatabaseServer.isMissing(POSTGRES)
 let server: DatabaseServer
 let unencrypted: DatabaseServer
 let standby: DatabaseServer
+let closedPort: number
 beforeAll(async () => {
   if (isMissing) return
+  closedPort = await freePort()
   await createCertificates(certificates)
   await createCertificates(untrustedCertificates)
   server = await DatabaseServer.start(TLS_POSTGRES)
@@ -125,15 +128,16 @@ function probeWithPsql(url: string): Promise<string> {
 
 /**
  * Replaces the placeholders: TLS, PLAIN and STANDBY are the ports of those servers, and NOBODY is a
- * closed port.
+ * closed port. EMPTY is a directory without a socket.
  */
 function expandUrl(template: string): string {
   const placeholders = {
     TLS: server.port,
     PLAIN: unencrypted.port,
     STANDBY: standby.port,
-    NOBODY: 1,
+    NOBODY: closedPort,
     SOCKETS: socketDirectory,
+    EMPTY: encodeURIComponent(untrustedCertificates),
   }
   return template
     .replaceAll(/[A-Z]{3,}/g, (placeholder) =>
@@ -160,7 +164,7 @@ const urlTemplates = [
   'postgresql://test@127.0.0.1:NOBODY,127.0.0.1:PLAIN/postgres',
   'postgres://test@/postgres?host=127.0.0.1,127.0.0.1&port=NOBODY,TLS',
   'postgres:///postgres?user=app&password=a%40b&host=SOCKETS&port=TLS',
-  'postgres://test@%2Ftmp%2Fnobody,127.0.0.1:TLS/postgres',
+  'postgres://test@EMPTY,127.0.0.1:TLS/postgres',
   'postgres://test@/postgres?host=SOCKETS&port=TLS&sslmode=require',
   'postgres://test@127.0.0.1:TLS/postgres?options=-c%20search_path%3Dshop',
   'postgres://test@127.0.0.1:TLS/?dbname=template1',
@@ -239,18 +243,14 @@ describe.skipIf(isMissing)('a URL', () => {
     }
   })
 
-  test.each([
-    'PGHOSTADDR',
-    'PGSERVICE',
-    'PGREQUIREAUTH',
-    'PGREQUIREPEER',
-    'PGSSLCRL',
-    'PGSSLCRLDIR',
-  ])('is rejected if the unsupported variable %s is set', (variable) => {
-    vi.stubEnv(variable, 'value')
-    onTestFinished(() => void vi.unstubAllEnvs())
-    expect(() => parsePostgresUrl('postgres://host/shop')).toThrow(`${variable} is not supported`)
-  })
+  test.each(['PGHOSTADDR', 'PGSERVICE', 'PGREQUIREAUTH', 'PGREQUIREPEER', 'PGSSLCRLDIR'])(
+    'is rejected if the unsupported variable %s is set',
+    (variable) => {
+      vi.stubEnv(variable, 'value')
+      onTestFinished(() => void vi.unstubAllEnvs())
+      expect(() => parsePostgresUrl('postgres://host/shop')).toThrow(`${variable} is not supported`)
+    },
+  )
 
   test('with several hosts connects to the writable one', async () => {
     const locks = closeAfterTest(
@@ -394,7 +394,7 @@ describe.skipIf(isMissing)("a user's client:", () => {
 
   test('postgres.js: its hosts and its socket are used', async () => {
     const [host, path] = [
-      `127.0.0.1:1,127.0.0.1:${server.port}`,
+      `127.0.0.1:${closedPort},127.0.0.1:${server.port}`,
       `${socketDirectory}/.s.PGSQL.${server.port}`,
     ]
     expect(
