@@ -4,7 +4,7 @@
  * are stored elsewhere would not exclude the other replicas. Instead, each operation fails.
  */
 import { LazyBackend } from '../backends/shared/lazy.ts'
-import { normalizeUrl } from '../backends/shared/parse-url.ts'
+import { MAX_URL_LENGTH, normalizeUrl } from '../backends/shared/parse-url.ts'
 import type { Backend } from '../contract.ts'
 import { BackendError } from '../errors.ts'
 import { describeValue } from '../util/format.ts'
@@ -20,7 +20,8 @@ export interface MissingUrl {
 
 /** Whether a target is what an unset or empty variable yields. */
 export function isBlankTarget(target: unknown): boolean {
-  return target === undefined || (typeof target === 'string' && /^[\s"']*$/.test(target))
+  if (typeof target !== 'string') return target === undefined
+  return target.length <= MAX_URL_LENGTH && /^[\s"']*$/.test(target)
 }
 
 /** Creates the backend for a missing URL, which rejects every command. */

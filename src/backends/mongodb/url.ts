@@ -13,7 +13,7 @@ import { checkCredentialPath } from '../shared/read-credential-file.ts'
 import { createUrlErrorFactory } from '../shared/url-error.ts'
 
 /** The driver rejects the names that it does not know. They depend on its version. */
-const SECURITY_SYNTAX = { names: /^\w+$/, example: '?tls=true' }
+const SECURITY_SYNTAX = { names: /^\w{1,64}$/, example: '?tls=true' }
 
 export const DEFAULT_COLLECTION = 'holdfast'
 const COLLECTION_NAME_RULE: NameRule = {
@@ -53,7 +53,10 @@ export function normalizeMongoUrl(url: string): string {
     )
   // `maxStalenessSeconds` applies to secondaries. The driver rejects it in combination with the
   // `primary` read preference, which locks use. It also rejects holdfast's own parameter.
-  return url.replaceAll(/(?<=\?|\?.*&)(?:maxStalenessSeconds|lock[-_]?Collection)=[^&]*/gi, '')
+  const search = url.slice(base.length)
+  return (
+    base + search.replaceAll(/(?<=[?&])(?:maxStalenessSeconds|lock[-_]?Collection)=[^&]*/gi, '')
+  )
 }
 
 /** Returns the value of `lockCollection`, for a URL that `normalizeMongoUrl` has accepted. */
@@ -68,11 +71,14 @@ function checkTlsParameters(scheme: string, query: string, invalid: UrlErrorFact
   const parameters = splitQuery(query, SECURITY_SYNTAX, invalid)
   const isTlsChosen =
     getOnlyValue(parameters, /^(?:tls|ssl)$/i, invalid) !== undefined || scheme === 'mongodb+srv'
+  const values = new Map<string, string>()
   for (const [name, value] of parameters.filter(([each]) => isSecurityParameter(each))) {
     // In the drivers of other languages, an option such as `tlsCAFile` turns TLS on.
     if (!isTlsChosen) throw invalid(`${name} has no effect without TLS; add tls=true`)
     // Of two names that differ only in case, the driver would use the first.
-    getOnlyValue(parameters, new RegExp(`^${name}$`, 'i'), invalid)
+    if ((values.get(name.toLowerCase()) ?? value) !== value)
+      throw invalid(`${name} is given twice; remove one`)
+    values.set(name.toLowerCase(), value)
     if (/file$/i.test(name)) checkCredentialPath('mongodb', value)
   }
 }

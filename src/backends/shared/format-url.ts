@@ -1,5 +1,5 @@
 /** Formats a backend URL for the dashboard and for suggested commands. */
-import { normalizeUrl, parseHostList, splitServerUrl } from './parse-url.ts'
+import { MAX_URL_LENGTH, normalizeUrl, parseHostList, splitServerUrl } from './parse-url.ts'
 import { createUrlErrorFactory } from './url-error.ts'
 
 const SERVER_SCHEME_PATTERN = /^(?:redis|valkey|etcd|postgres|mysql|mariadb|mongodb|kubernetes)/
@@ -14,7 +14,8 @@ const PUBLIC_PARAMETERS: ReadonlySet<string> = new Set(
     // Where the locks are.
     'host port user db dbname schema socket socketpath unixsocket family replicas',
     'keyprefix lockprefix electionprefix replicaset directconnection authsource authmechanism',
-    'lockkeyprefix plainkeys lockschema locktable lockcollection',
+    'hostaddr service targetsessionattrs',
+    'lockkeyprefix plainkeys alloweviction lockschema locktable lockcollection',
     // TLS modes, and the paths of certificates.
     'ssl tls usessl sslmode sslaccept sslnegotiation channelbinding servername',
     'ca cert key sslca sslcert sslkey sslrootcert tlscafile tlscertificatekeyfile',
@@ -30,13 +31,14 @@ const PUBLIC_PARAMETERS: ReadonlySet<string> = new Set(
  * @returns For example, `postgres://…@host/shop?sslmode=require&…`.
  */
 export function formatUrl(configuredUrl: string): string {
+  if (configuredUrl.length > MAX_URL_LENGTH) return '…'
   const url = normalizeUrl(configuredUrl)
   if (url.startsWith('file:') || url === 'memory:') return url
   try {
     return formatServerUrl(url)
   } catch {
     // `connect` reports what is wrong with the URL.
-    return `${/^[a-z][a-z0-9+.-]*:\/\//.exec(url)?.[0] ?? ''}…`
+    return `${/^[a-z][a-z0-9+.-]{0,31}:\/\//.exec(url)?.[0] ?? ''}…`
   }
 }
 
@@ -57,10 +59,19 @@ function formatServerUrl(url: string): string {
 
 function formatParameter(pair: string): string {
   const [name = '', value = ''] = pair.split(/=(.*)/s, 2)
-  const isPublic = PUBLIC_PARAMETERS.has(name.toLowerCase().replaceAll(/[-_]/g, ''))
-  return isPublic && PLAIN_TEXT_PATTERN.test(value) ? pair : '…'
+  return isPublicParameter(name) && isPlainText(value) ? pair : '…'
 }
 
 function showIfPlain(text: string): string {
-  return PLAIN_TEXT_PATTERN.test(text) ? text : '…'
+  return isPlainText(text) ? text : '…'
+}
+
+/** Whether the value of this parameter is known not to be secret, if it is plain text. */
+export function isPublicParameter(name: string): boolean {
+  return PUBLIC_PARAMETERS.has(name.toLowerCase().replaceAll(/[-_]/g, ''))
+}
+
+/** Whether a part of a URL is a name, a number, a path or a list, and so hides no other part. */
+export function isPlainText(text: string): boolean {
+  return PLAIN_TEXT_PATTERN.test(text)
 }

@@ -1,7 +1,14 @@
 /** Parses server URLs. The standard `URL` class is not used, because it accepts only one host. */
 import type { Diagnostic } from '../../contract.ts'
+import { BackendError } from '../../errors.ts'
 import type { UrlErrorFactory } from './url-error.ts'
 import { decodeUrlPart } from './url-error.ts'
+
+/** Leaves room for the certificates and the key in mysql2's parameter `ssl={…}`. */
+export const MAX_URL_LENGTH = 65_536
+const MAX_HOST_COUNT = 256
+/** The limit of DNS (RFC 1035, section 2.3.4). */
+const MAX_HOST_LENGTH = 255
 
 export interface Address {
   readonly host: string
@@ -22,8 +29,18 @@ export interface UrlParts {
   readonly query: string | undefined
 }
 
-/** Removes surrounding whitespace and quotes from a configured URL, and lowercases its scheme. */
+/**
+ * Removes surrounding whitespace and quotes from a configured URL, and lowercases its scheme. Every
+ * configured URL passes through this function before it is parsed.
+ *
+ * @throws BackendError `INVALID_CONFIG` if the URL is too long.
+ */
 export function normalizeUrl(url: string): string {
+  if (url.length > MAX_URL_LENGTH)
+    throw new BackendError(
+      'INVALID_CONFIG',
+      `the URL has ${url.length} characters; the limit is ${MAX_URL_LENGTH}`,
+    )
   // `docker --env-file` keeps the quotes around a value, and a secret that was read from a file
   // often ends with a newline.
   const unquoted = url.trim().replace(/^(["'])(.*)\1$/s, '$2')
@@ -44,14 +61,30 @@ export function isSecurityParameter(name: string): boolean {
 }
 
 /**
+ * Whether an error may quote a parameter's name.
+ *
+ * @param isBeforeAtSign - Whether an `@` follows in the URL. The name may then be the part of a
+ *   password after an unescaped `?`, as in `redis://me:12?34@host`.
+ */
+export function isNameQuotable(name: string, isBeforeAtSign = false): boolean {
+  return !isBeforeAtSign && /^[\w.[\]-]{1,64}$/.test(name)
+}
+
+/**
  * Rejects a security parameter that follows the wrong separator, as in `/db;ssl=true` or
  * `?a=b?ssl=true`. It would become part of a host, a path or another value, and have no effect. A
  * misplaced password would also appear in error messages.
  */
-function rejectMisplacedParameter(text: string, createUrlError: UrlErrorFactory): void {
+function rejectMisplacedParameter(
+  text: string,
+  isBeforeAtSign: boolean,
+  createUrlError: UrlErrorFactory,
+): void {
   for (const [, name = ''] of text.matchAll(/[\s#&,;?]([\w.-]+)=/g))
     if (isSecurityParameter(name) || /password$/i.test(name))
-      throw createUrlError(`${name} is misplaced; write ? before the first parameter, and then &`)
+      throw createUrlError(
+        `${isNameQuotable(name, isBeforeAtSign) ? name : 'a parameter'} is misplaced; write ? before the first parameter, and then &`,
+      )
 }
 
 /** Splits `scheme://credentials@hosts/path?query`. Returns `undefined` for any other form. */
@@ -61,7 +94,7 @@ export function splitServerUrl(url: string, createUrlError: UrlErrorFactory): Ur
   const match = /^([a-z+]+):\/\/(?:([^@?]*)@)?([^/?]*)(\/[^?]*)?(?:\?(.*))?$/s.exec(url)
   if (!match) return undefined
   const [, scheme = '', credentials, hosts = '', path = '', query] = match
-  rejectMisplacedParameter(hosts + path, createUrlError)
+  rejectMisplacedParameter(hosts + path, query?.includes('@') === true, createUrlError)
   const [user, password] = /^([^:]*):?(.*)$/s
     .exec(credentials ?? '')!
     .slice(1)
@@ -77,13 +110,19 @@ export function parseHostList(
 ): Address[] {
   // Report whitespace explicitly: a URL read from a secret file often ends with a newline.
   if (/\s/.test(hosts)) throw createUrlError('the URL contains a space or a newline; remove it')
-  return hosts.split(',').map((text) => {
+  const texts = hosts.split(',')
+  if (texts.length > MAX_HOST_COUNT)
+    throw createUrlError(`the URL has ${texts.length} hosts; the limit is ${MAX_HOST_COUNT}`)
+  return texts.map((text) => {
     const match = /^(\[[\da-f:.]+\]|[^:[\]]+)(?::(\d{1,5}))?$/i.exec(text)
     if (!match) throw createUrlError('the URL has no list of hosts; use host:port,host:port')
     const port = match[2] === undefined ? defaultPort : Number(match[2])
     if (match[2] !== undefined && (port < 1 || port > 65_535))
       throw createUrlError('a port is a number from 1 to 65535')
-    return { host: match[1]!.replaceAll(/[[\]]/g, ''), port }
+    const host = match[1]!.replaceAll(/[[\]]/g, '')
+    if (host.length > MAX_HOST_LENGTH)
+      throw createUrlError(`a host has ${host.length} characters; the limit is ${MAX_HOST_LENGTH}`)
+    return { host, port }
   })
 }
 
@@ -108,8 +147,11 @@ export function splitQuery(
   { names, example }: SecuritySyntax,
   createUrlError: UrlErrorFactory,
 ): QueryParameter[] {
-  return (query?.split('&') ?? []).map((pair) => {
-    rejectMisplacedParameter(pair, createUrlError)
+  const pairs = query?.split('&') ?? []
+  const atSignIndex = pairs.findLastIndex((pair) => pair.includes('@'))
+  return pairs.map((pair, index) => {
+    const isBeforeAtSign = index <= atSignIndex
+    rejectMisplacedParameter(pair, isBeforeAtSign, createUrlError)
     const [name = '', value = ''] = pair
       .split(/=(.*)/s, 2)
       .map((text) => decodeUrlPart(text, createUrlError))
@@ -117,12 +159,15 @@ export function splitQuery(
     if (name === '…') throw createUrlError('a parameter is hidden as …; use the full URL')
     if (!isSecurityParameter(name)) return [name, value]
     // Quote only a word of the name. If the `=` is missing, the rest may be a private key.
-    const word = name.match(/[\w.-]+/g)?.find(isSecurityParameter) ?? 'a parameter'
+    const word = name.match(/[\w.-]+/g)?.find(isSecurityParameter) ?? ''
+    const subject = isNameQuotable(word, isBeforeAtSign)
+      ? `${word}${word === name ? '' : '…'}`
+      : 'a parameter'
     if (!names.test(name))
       throw createUrlError(
-        `${word}${word === name ? '' : '…'} is not supported, and ignoring it could be insecure; replace it with ${example}`,
+        `${subject} is not supported, and ignoring it could be insecure; replace it with ${example}`,
       )
-    if (value === '') throw createUrlError(`${word} is empty; give it a value, or remove it`)
+    if (value === '') throw createUrlError(`${subject} is empty; give it a value, or remove it`)
     return [name, value]
   })
 }
@@ -158,11 +203,18 @@ export function parseQueryParameters(
 ): ReadonlyMap<string, string> {
   const names = new RegExp(`^(?:${Object.keys(examples).join('|')})$`)
   const parameters = new Map<string, string>()
-  for (const [name, value] of splitQuery(query, { names, example: tlsExample }, createUrlError)) {
+  const pairs = splitQuery(query, { names, example: tlsExample }, createUrlError)
+  for (const [index, [name, value]] of pairs.entries()) {
     if (!names.test(name)) {
-      const pairs = Object.entries(examples).map((example) => example.join('='))
+      const isBeforeAtSign = query!.split('&').findLastIndex((pair) => pair.includes('@')) >= index
+      // The name may also be the part of a password after an unescaped `&`.
+      const isAfterPassword = /password$/i.test(pairs[index - 1]?.[0] ?? '')
+      const known = Object.entries(examples).map((example) => example.join('='))
+      const accepted = `it takes only ?${known.join('&')}`
       throw createUrlError(
-        `unknown parameter; it takes only ?${pairs.join('&')}. In a password, write ? as %3F`,
+        isNameQuotable(name, isBeforeAtSign) && !isAfterPassword
+          ? `unknown parameter ${name}; ${accepted}`
+          : `unknown parameter; ${accepted}. In a password, write ? as %3F, and & as %26`,
       )
     }
     if (parameters.has(name)) throw createUrlError(`${name} is given twice; remove one`)

@@ -12,7 +12,7 @@ export type UrlErrorFactory = (problem: string) => Error
  * quoting either would leak the password into logs.
  */
 export function createUrlErrorFactory(url: string): UrlErrorFactory {
-  const scheme = /^[a-z][a-z0-9+.-]*:(?:\/\/)?/.exec(url)?.[0] ?? ''
+  const scheme = /^[a-z][a-z0-9+.-]{0,31}:(?:\/\/)?/.exec(url)?.[0] ?? ''
   return (text) => new BackendError('INVALID_CONFIG', `${scheme}…: ${text}`)
 }
 

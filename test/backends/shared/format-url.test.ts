@@ -35,6 +35,8 @@ test.each([
   ],
   ['https://example.com/SECRET', 'https://…'],
   ['host=db password=SECRET', '…'],
+  [`file:/${'a'.repeat(65_536)}`, '…'],
+  [`${'a'.repeat(1000)}://db`, '…'],
 ])('only the parts that are known not to be secret are shown (%#)', async (url, shown) => {
   expect(await getShownUrl(url)).toBe(shown)
 })
@@ -44,6 +46,7 @@ test.each([
   'file:/var/lib/my locks?shared',
   'redis+sentinel://a:26379,[::1]:26379/primary/0?replicas=1',
   'redis+unix:///run/redis.sock?db=1',
+  'redis://cache?allowEviction=true',
   'postgres://app@/shop?host=%2Frun%2Fpostgresql&schema=public',
   'mysql://root@db/订单?ssl-mode=VERIFY_CA&ssl-ca=/etc/ca.pem',
   'etcds://a,b?ca=ca.crt&cert=me.crt&key=me.key&lockPrefix=/locks/',
