@@ -11,7 +11,7 @@ import type {
 } from '../backends/shared/backend-definition.ts'
 import { SCHEMES_BY_KIND } from '../backends/shared/backend-definition.ts'
 import { normalizeUrl } from '../backends/shared/parse-url.ts'
-import { UPSTASH_ADVICE, rejectUnsupportedClient } from '../backends/shared/unsupported-clients.ts'
+import { rejectUnsupportedClient } from '../backends/shared/unsupported-clients.ts'
 import type { ConnectOptions, InternalLimits } from './config.ts'
 import { checkConnectOptions, createLocks, createLog, isConnectOptions } from './config.ts'
 import type { Backend } from '../contract.ts'
@@ -21,7 +21,7 @@ import type { Locks } from '../locks.ts'
 import { getDependencies } from '../locks.ts'
 import { isWorkerd } from '../runtime/is-workerd.ts'
 import { checkArguments } from '../util/check-arguments.ts'
-import { describeValue, didYouMean } from '../util/format.ts'
+import { describeValue } from '../util/format.ts'
 import { isObject } from '../util/validate.ts'
 import {
   DefaultFileBackend,
@@ -30,6 +30,7 @@ import {
   missingUrlError,
 } from './missing-url.ts'
 import { countOpenClient } from './open-clients.ts'
+import { describeUnknownUrl } from './unknown-url.ts'
 import { withWorkerdDefaults } from './workerd-options.ts'
 
 /** A Drizzle database, which exposes its driver client as `$client`. */
@@ -205,8 +206,10 @@ function createBackendByScheme(
     )
   const [kind] =
     Object.entries(SCHEMES_BY_KIND).find(([, schemes]) => schemes.includes(scheme ?? '')) ?? []
-  if (kind === undefined)
-    throw new BackendError('INVALID_CONFIG', describeUnknownUrl(entryPoint, url, scheme))
+  if (kind === undefined) {
+    const schemes = entryPoint.flatMap((each) => getSchemes(each.kind))
+    throw new BackendError('INVALID_CONFIG', describeUnknownUrl(url, schemes))
+  }
   throw new BackendError(
     'INVALID_CONFIG',
     `${getImportName(entryPoint)} got a URL that starts with ${scheme}:; import connect from 'holdfast/${kind}' or from 'holdfast'`,
@@ -226,23 +229,4 @@ function unknownTargetError(entryPoint: EntryPoint, target: unknown): ArgumentTy
   return new ArgumentTypeError(
     `connect got ${describeValue(target)}; pass ${accepted}. With an ORM, pass its URL. ${alternative}`,
   )
-}
-
-function describeUnknownUrl(
-  entryPoint: EntryPoint,
-  url: string,
-  scheme: string | undefined,
-): string {
-  const kind = entryPoint[0]?.kind
-  if (kind === undefined)
-    return "holdfast/store got a string; pass a Store. For a URL, import connect from 'holdfast'"
-  if (scheme === 'memory') return 'memory: takes nothing after the colon; write memory:'
-  if (/^[\w.-]+:\d+$|^[\w-]+(?:\.[\w-]+)+$|^localhost$/.test(url))
-    return `${url} has no protocol; write ${kind}:${kind === 'file' ? '' : '//'}${url}, for example`
-  if (/^https:\/\/[^/]+\.upstash\.io\b/.test(url)) return UPSTASH_ADVICE
-  if (scheme === 'jdbc') return 'the URL starts with jdbc:; remove that prefix'
-  const knownSchemes = ['memory', ...entryPoint.flatMap((each) => getSchemes(each.kind))]
-  const problem = scheme === undefined ? 'this is not a URL' : `unknown scheme ${scheme}:`
-  const schemeList = `; expected one of: ${knownSchemes.map((each) => `${each}:`).join(', ')}`
-  return `${problem}${didYouMean(scheme ?? '', knownSchemes) || schemeList}`
 }

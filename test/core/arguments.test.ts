@@ -287,7 +287,7 @@ test.each([
   [[{ query() {}, connect() {} }], 'With an ORM, pass its URL'],
   [['locks'], 'this is not a URL'],
   [['ftp://host'], 'unknown scheme ftp:; expected one of: memory:'],
-  [['jdbc:postgresql://host/shop'], 'the URL starts with jdbc:; remove that prefix'],
+  [['jdbc:postgresql://host/shop'], 'write postgresql://USER:PASSWORD@host/shop'],
   [['reddis://host'], 'unknown scheme reddis:; did you mean redis?'],
   [['constructor:x'], 'unknown scheme constructor:; expected one of: memory:, redis:'],
   [['memory:shared'], 'memory: takes nothing after the colon'],

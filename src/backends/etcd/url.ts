@@ -9,6 +9,7 @@
  * under which other etcd clients keep their locks and elections.
  */
 import { resolve } from 'node:path'
+import { escapeControlChars } from '../../util/format.ts'
 import type { UrlErrorFactory } from '../shared/url-error.ts'
 import {
   isCertificateCheckSkipped,
@@ -18,6 +19,7 @@ import {
   splitServerUrl,
 } from '../shared/parse-url.ts'
 import { readCredentialFile } from '../shared/read-credential-file.ts'
+import { suggestUrl } from '../shared/suggest-url.ts'
 import { createUrlErrorFactory } from '../shared/url-error.ts'
 import type { TlsOptions } from './grpc/connection.ts'
 import type { ClientOptions } from './grpc/client.ts'
@@ -47,7 +49,7 @@ export function parseEtcdUrl(url: string): EtcdOptions {
   const createUrlError = createUrlErrorFactory(url)
   const parts = splitServerUrl(url, createUrlError)
   if (!parts || !/^etcds?$/.test(parts.scheme))
-    throw createUrlError('this is not an etcd URL; use etcd://host:2379')
+    throw createUrlError(`this is not an etcd URL; write ${suggestUrl(url, 'etcd')}`)
   if (parts.path.length > 1)
     throw createUrlError(
       `an etcd URL has no path; use ${parts.scheme}://host:2379, or add ?keyPrefix=shop/ or ?lockPrefix=/locks/`,
@@ -101,7 +103,7 @@ function parseKeyPrefixes(
     )
     if (overlapping !== undefined)
       throw createUrlError(
-        `${parameter} overlaps with the keys under ${overlapping}; give locks and elections a prefix of their own each`,
+        `${parameter} overlaps with the keys under ${escapeControlChars(overlapping.slice(0, 100))}; give locks and elections a prefix of their own each`,
       )
   }
   return prefixes

@@ -4,6 +4,8 @@ import { getNamespaceParameter } from '../shared/namespace-parameter.ts'
 import { getOnlyValue, parseHostList, splitQuery, splitServerUrl } from '../shared/parse-url.ts'
 import type { CredentialKind } from '../shared/read-credential-file.ts'
 import { readCredentialFile } from '../shared/read-credential-file.ts'
+import type { QueryParameter } from '../shared/parse-url.ts'
+import { suggestUrl } from '../shared/suggest-url.ts'
 import { decodeUrlPart, createUrlErrorFactory } from '../shared/url-error.ts'
 import { isObject } from '../../util/validate.ts'
 
@@ -34,7 +36,7 @@ const TABLE_NAME_RULE: NameRule = {
 /** The spellings of TLS modes in MySQL, Prisma, mysql2 and the drivers of other languages. */
 const PLAINTEXT_MODES = /^(?:false|0|disabled?)$/i
 /** Includes `preferred`, because mysql2 cannot fall back to plaintext. */
-const UNVERIFIED_MODES = /^(?:required?|prefer(?:red)?|accept_invalid_certs|skip-verify)$/i
+const UNVERIFIED_MODES = /^(?:required?|prefer(?:red)?|accept_invalid_certs|skip-verify|trust)$/i
 const VERIFY_CA_MODES = /^verify[-_]ca$/i
 const VERIFY_IDENTITY_MODES = /^(?:true|1|strict|verify[-_](?:identity|full))$/i
 const TLS_MODES = [PLAINTEXT_MODES, UNVERIFIED_MODES, VERIFY_CA_MODES, VERIFY_IDENTITY_MODES]
@@ -79,9 +81,8 @@ const SECURITY_SYNTAX = {
 export function parseMysqlUrl(url: string): MysqlLocation {
   const invalid = createUrlErrorFactory(url)
   const parts = splitServerUrl(url, invalid)
-  if (!parts)
-    throw invalid('this is not a MySQL URL; write mysql://user:password@host:3306/database')
-  const { user, password, hosts, path, query = '' } = parts
+  if (!parts) throw invalid(`this is not a MySQL URL; write ${suggestUrl(url, 'mysql')}`)
+  const { credentials, user, password, hosts, path, query = '' } = parts
   // With an unescaped `?` in the password, such as `12?c`, part of the password would be parsed as
   // the port and leak into a connection error.
   if (query.includes('@'))
@@ -108,13 +109,17 @@ export function parseMysqlUrl(url: string): MysqlLocation {
       Object.defineProperty(ssl, option, createFileContentProperty(option, path, ssl))
   return {
     ...address!,
-    user,
-    password,
+    ...(credentials === undefined ? getJdbcLogin(parameters) : { user, password }),
     database: decodeUrlPart(path.slice(1), invalid),
     ...(socketPath ? { socketPath } : {}),
     ...(ssl ? { ssl } : {}),
     tableName,
   }
+}
+
+function getJdbcLogin(parameters: readonly QueryParameter[]): { user: string; password: string } {
+  const { user = '', password = '' } = Object.fromEntries(parameters)
+  return { user, password }
 }
 
 /**

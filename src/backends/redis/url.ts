@@ -21,6 +21,7 @@ import {
   parseQueryParameters,
   splitServerUrl,
 } from '../shared/parse-url.ts'
+import { suggestUrl } from '../shared/suggest-url.ts'
 import type { UrlErrorFactory } from '../shared/url-error.ts'
 import { decodeUrlPart, createUrlErrorFactory } from '../shared/url-error.ts'
 
@@ -108,9 +109,16 @@ export function parseRedisUrl(url: string): ParsedRedisUrl {
   const urlError = createUrlErrorFactory(url)
   const parts = splitServerUrl(url, urlError)
   const scheme = SCHEMES[(parts?.scheme ?? '') as keyof typeof SCHEMES]
-  if (!parts || !scheme) throw urlError('this is not a Redis URL; write redis://host:6379')
+  if (!parts || !scheme)
+    throw urlError(`this is not a Redis URL; write ${suggestUrl(url, 'redis')}`)
   const { user: username, password, hosts, path, query } = parts
   const { kind, tls, port } = scheme
+  // Clients disagree about these. With `?db=2`, ioredis uses database 2, and node-redis database 0.
+  const foreign = [...new URLSearchParams(query).keys()].find(
+    (name) => /^(?:username|password|database)$/.test(name) || (name === 'db' && kind !== 'unix'),
+  )
+  if (foreign)
+    throw urlError(`the parameter ${foreign} is not supported; write ${suggestUrl(url, 'redis')}`)
   const decode = (value: string): string => decodeUrlPart(value, urlError)
   const parseDatabase = (value: string | undefined): number => {
     if (!value) return 0

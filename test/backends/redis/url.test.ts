@@ -74,7 +74,7 @@ test.each([
   ['redis://h\n', 'a space or a newline'],
   ['redis://h?tls', 'replace it with rediss://'],
   ['redis://h?timeout', 'it takes only ?replicas=1&family=0'],
-  ['redis://h?db=1', 'it takes only ?replicas=1&family=0'],
+  ['redis://h?db=1', 'the parameter db is not supported; write redis://h/1'],
   ['redis://h?replicas=1&replicas=1', 'is given twice'],
   ['redis://h?replicas=0', 'replicas is a number from 1 to'],
   ['redis+cluster://a?replicas=1', 'replicas does not work with a cluster'],

@@ -143,3 +143,62 @@ test.each([
   const key = encodeURIComponent('-----BEGIN PRIVATE KEY-----\nSECRET')
   expect(() => connect(url.replaceAll('KEY', key))).toThrow(/^(?!.*SECRET)/s)
 })
+
+test.each([
+  ['redis://host?connectTimeout=SECRET', 'unknown parameter connectTimeout;'],
+  ['redis://host?lockKeyPrefix=a@b&timeout=SECRET', 'unknown parameter timeout;'],
+  ['etcd://me:SECRET@host?dial-timeout=SECRET', 'unknown parameter dial-timeout;'],
+  ['redis://me:12?SECRET=a@host', 'unknown parameter;'],
+  ['etcd://me:12?SECRET&a@host', 'unknown parameter;'],
+  ['redis+sentinel://host/main?sentinelPassword=a&SECRET', 'unknown parameter;'],
+  ['redis://me:12?sslSECRET=a@host', 'a parameter is not supported'],
+  ['redis://me:12;sslSECRET=?a@host', 'a parameter is misplaced'],
+])('the error for %s names the parameter, unless it may be part of a password', (url, text) => {
+  expectRejected(url, text)
+  expect(() => connect(url)).toThrow(/^(?!.*SECRET)/s)
+})
+
+test("MySQL takes JDBC's credentials, unless the URL has its own", () => {
+  const query = '?user=java&password=a%26b'
+  expect(parseMysqlUrl(`mysql://host/shop${query}`)).toMatchObject({
+    user: 'java',
+    password: 'a&b',
+  })
+  expect(parseMysqlUrl(`mysql://me@host/shop${query}`)).toMatchObject({
+    user: 'me',
+    password: '',
+  })
+})
+
+describe('limits', () => {
+  const listHosts = (count: number): string =>
+    Array.from({ length: count }, (_, index) => `h${index}`).join()
+
+  test.each([
+    [65_536, 'characters', (size: number) => 'postgres://host/shop?a='.padEnd(size, 'b')],
+    [256, 'hosts', (size: number) => `etcd://${listHosts(size)}`],
+    [256, 'hosts', (size: number) => `mongodb://${listHosts(size)}/shop`],
+    [255, 'characters', (size: number) => `redis://${'h'.repeat(size)}:6379`],
+  ])('%i %s are accepted, and one more is not', async (limit, unit, createUrl) => {
+    await connect(createUrl(limit)).close()
+    expectRejected(createUrl(limit + 1), `has ${limit + 1} ${unit}; the limit is ${limit}`)
+  })
+
+  test('HOLDFAST_URL has the same limit, even if it is blank', () => {
+    vi.stubEnv('HOLDFAST_URL', ' '.repeat(65_537))
+    expect(() => connect()).toThrow('the limit is 65536')
+  })
+
+  test.each([
+    'LONG://host',
+    'LONG:6379',
+    'pgsql://host/LONG',
+    'redis://host?LONG=1',
+    'redis://host?sslLONG=1',
+    'redis://host;sslLONG=1',
+    'mongodb://host/shop?sslLONG=1',
+    'etcd://host?lockPrefix=a/&electionPrefix=a/LONG/',
+  ])('the error for %s is short', (url) => {
+    expect(() => connect(url.replace('LONG', 'x'.repeat(10_000)))).toThrow(/^.{1,500}$/s)
+  })
+})
