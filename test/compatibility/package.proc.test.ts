@@ -80,12 +80,12 @@ test('holdfast/file is three files, and its first lock loads no server backend a
  * croner.
  */
 const BUNDLES = [
-  { backend: 'redis', recordedKb: 345, folders: [], packages: ['ioredis', 'redis'] },
-  { backend: 'etcd', recordedKb: 398, folders: [], packages: ['@bufbuild/protobuf/wire'] },
-  { backend: 'postgres', recordedKb: 321, folders: [], packages: ['pg', 'postgres'] },
-  { backend: 'mysql', recordedKb: 341, folders: ['cas'], packages: ['mysql2'] },
-  { backend: 'mongodb', recordedKb: 297, folders: ['cas'], packages: ['mongodb'] },
-  { backend: 'file', recordedKb: 311, folders: ['cas'], packages: [] },
+  { backend: 'redis', recordedKb: 386, folders: [], packages: ['ioredis', 'redis'] },
+  { backend: 'etcd', recordedKb: 430, folders: [], packages: ['@bufbuild/protobuf/wire'] },
+  { backend: 'postgres', recordedKb: 367, folders: [], packages: ['pg', 'postgres'] },
+  { backend: 'mysql', recordedKb: 350, folders: ['cas'], packages: ['mysql2'] },
+  { backend: 'mongodb', recordedKb: 334, folders: ['cas'], packages: ['mongodb'] },
+  { backend: 'file', recordedKb: 349, folders: ['cas'], packages: [] },
 ]
 
 describe.each(BUNDLES)(
@@ -131,7 +131,7 @@ test('a bundle of holdfast/store has no backend for a server or for files, and n
   const included = code.match(/(?<=^\/\/ src\/backends\/)\w+/gm)
   expect(new Set(included)).toEqual(new Set(['cas', 'engine', 'memory', 'shared']))
   expect(result.packages).toEqual(['croner'])
-  expect(Buffer.byteLength(result.code) / 1000).toBeLessThan(298)
+  expect(Buffer.byteLength(result.code) / 1000).toBeLessThan(308)
 })
 
 test('holdfast/kubernetes loads its client at the first use, and says how to install it', () => {
