@@ -97,7 +97,7 @@ export function parseMysqlUrl(url: string): MysqlLocation {
   const tableName = getNamespaceParameter(parameters, 'Table', TABLE_NAME_RULE, invalid)
   const files = Object.entries(FILE_PARAMETERS).flatMap(([option, names]) => {
     const file = getOnlyValue(parameters, names, invalid)
-    return file === undefined ? [] : [[option as CredentialKind, file] as const]
+    return file === undefined ? [] : [[option, file] as const]
   })
   const modes = parameters.filter(([name]) => MODE_PARAMETERS.test(name)).map(([, mode]) => mode)
   if (modes.length === 0 && files.length > 0) modes.push('true')
@@ -106,7 +106,11 @@ export function parseMysqlUrl(url: string): MysqlLocation {
     throw invalid(`ssl=${AMAZON_PROFILE} cannot be combined with certificate files; remove it`)
   if (typeof ssl === 'object')
     for (const [option, path] of files)
-      Object.defineProperty(ssl, option, createFileContentProperty(option, path, ssl))
+      Object.defineProperty(
+        ssl,
+        option,
+        createFileContentProperty(option as CredentialKind, path, ssl),
+      )
   return {
     ...address!,
     ...(credentials === undefined ? getJdbcLogin(parameters) : { user, password }),
