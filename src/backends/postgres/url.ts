@@ -127,12 +127,10 @@ function parseAddresses(
 ): Address[] {
   // The port 0 marks a host that has none.
   const authority = hosts === '' ? [] : parseHostList(hosts, 0, invalid)
-  // A socket path may contain colons, so hosts from `host` or `PGHOST` are not split at a port.
   const hostList =
-    parameters.get('host') || (hosts === '' && (readVariable('host') || getDefaultHost(invalid)))
-  const hostNames = hostList
-    ? hostList.split(',').map((host) => host || getDefaultHost(invalid))
-    : authority.map(({ host }) => decodeUrlPart(host, invalid))
+    parameters.get('host') || (hosts === '' ? (readVariable('host') ?? '') : undefined)
+  const servers = hostList === undefined ? authority : parseHostSetting(hostList, invalid)
+  const hostNames = servers.map(({ host }) => decodeUrlPart(host, invalid))
   if (hostNames.some((host) => host.startsWith('@')))
     throw invalid(
       'host (or PGHOST) is an abstract socket, which is not supported; write localhost, or a directory, as in ?host=/var/run/postgresql',
@@ -143,6 +141,16 @@ function parseAddresses(
       `port (or PGPORT) lists ${ports.length} ports, but the number of hosts is ${hostNames.length}; write host:port,host:port`,
     )
   return hostNames.map((host, index) => ({ host, port: ports[index] ?? ports[0]! }))
+}
+
+/**
+ * Parses `host` or `PGHOST` like the hosts of a URL, with the same limits. The hosts are encoded
+ * first, because a colon in them belongs to a socket path or an IPv6 address, and starts no port.
+ */
+function parseHostSetting(list: string, invalid: UrlErrorFactory): Address[] {
+  const hosts = list.toWellFormed().split(',')
+  const encoded = hosts.map((host) => encodeURIComponent(host || getDefaultHost(invalid)))
+  return parseHostList(encoded.join(','), 0, invalid)
 }
 
 /** Except on Windows, `psql` defaults to a socket in a directory that only its build knows. */

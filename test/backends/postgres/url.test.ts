@@ -44,3 +44,20 @@ test.for<[string, string, number[]]>([
   vi.stubEnv('PGPORT', variable)
   expect(parsePostgresUrl(url).addresses.map(({ port }) => port)).toEqual(ports)
 })
+
+test.for(['::1', '/cloudsql/shop:europe-west1:main', '/Users/zoë/my sockets/100%'])(
+  'PGHOST=%s is one host',
+  (host) => {
+    vi.stubEnv('PGHOST', host)
+    expect(parsePostgresUrl('postgres:///shop?port=6000').addresses).toEqual([{ host, port: 6000 }])
+  },
+)
+
+test.for([
+  ['too many hosts', Array.from({ length: 257 }, (_, index) => `db${index}`).join(',')],
+  ['too long a host', 'a'.repeat(256)],
+])('the parameter host and PGHOST are refused with %s', ([, hosts]) => {
+  expect(() => parsePostgresUrl(`postgres:///shop?host=${hosts}`)).toThrow('the limit is')
+  vi.stubEnv('PGHOST', hosts)
+  expect(() => parsePostgresUrl('postgres:///shop')).toThrow('the limit is')
+})
