@@ -54,7 +54,6 @@ describe('redis', () => {
     text.replace('HOST', `127.0.0.1:${server.port}`).replace('SOCKET', file('redis.sock'))
 
   test.each([
-    [`redis://${PASSWORD}@HOST/2`, 2],
     [`redis://HOST?password=${PASSWORD}`, 0],
     [`redis://:${PASSWORD}@HOST?db=2`, 2],
     [`redis://HOST/3?username=app&password=${PASSWORD}&connectTimeout=500`, 3],
@@ -68,6 +67,15 @@ describe('redis', () => {
     await expectSameLocks(url, fill(`redis://:${PASSWORD}@HOST/${database}`))
   })
 
+  test("redis-cli's password without a colon", async () => {
+    const text = fill(`redis://${PASSWORD}@HOST/2`)
+    const message = await withLocks(text, (locks) => locks.run('a', () => 'accepted')).catch(String)
+    expect(message).not.toContain(PASSWORD)
+    const login = extract(message, /write (\S+)/).replace('PASSWORD', PASSWORD)
+    const url = text.replace(`://${PASSWORD}@`, login)
+    await expectSameLocks(url, fill(`redis://app:${PASSWORD}@HOST/2`))
+  })
+
   test("Predis's tls://", async () => {
     const url = await followAdvice(`tls://127.0.0.1:${tlsPort}?password=${PASSWORD}`, 'redis')
     const env = { NODE_EXTRA_CA_CERTS: file('ca.crt') }
@@ -76,10 +84,10 @@ describe('redis', () => {
   })
 
   test("doctor and ls advise on redis-cli's URL, but a user needs no password", async () => {
-    const finding = await readFinding(fill(`redis://${PASSWORD}@HOST`), fill('://:PASSWORD@HOST'))
+    const finding = await readFinding(fill(`redis://${PASSWORD}@HOST`), '://:PASSWORD@')
     expect(finding).not.toContain(PASSWORD)
     const { stderr } = await new CliProcess(['ls', '--url', fill(`redis://${PASSWORD}@HOST`)]).ended
-    expect(stderr).toContain(fill('://:PASSWORD@HOST'))
+    expect(stderr).toContain('://:PASSWORD@')
     await expectLock(fill('redis://open@HOST'))
   })
 })

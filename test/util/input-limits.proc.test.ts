@@ -25,6 +25,11 @@ const CALLS = [
   "locks.admin.inspect('a', { kind: huge })",
   "locks.admin.pauseJob('a', { reason: huge })",
   "connect('memory:', { prefix: huge })",
+  'connect(huge)',
+  ...['redis', 'etcd', 'postgres', 'mysql', 'mongodb'].map(
+    (kind) => `connect('${kind}://' + huge)`,
+  ),
+  "connect('file:' + huge)",
 ]
 
 test.for([':', ' ', '1', '[object A', 'a,'])(

@@ -10,6 +10,7 @@ import { getNamespaceParameter } from '../shared/namespace-parameter.ts'
 import type { Address } from '../shared/parse-url.ts'
 import { parseHostList, splitQuery, splitServerUrl } from '../shared/parse-url.ts'
 import { IS_WINDOWS } from '../shared/platform.ts'
+import { suggestUrl } from '../shared/suggest-url.ts'
 import type { UrlErrorFactory } from '../shared/url-error.ts'
 import { decodeUrlPart, createUrlErrorFactory } from '../shared/url-error.ts'
 import type { TlsSettings } from './tls-settings.ts'
@@ -75,7 +76,7 @@ export function parsePostgresUrl(url: string): PostgresLocation {
   const invalid = createUrlErrorFactory(url)
   const parts = splitServerUrl(url, invalid)
   if (!parts?.scheme.startsWith('postgres'))
-    throw invalid('this is not a PostgreSQL URL; write postgres://user:password@host:5432/database')
+    throw invalid(`this is not a PostgreSQL URL; write ${suggestUrl(url, 'postgres')}`)
   const { user, password, hosts, path, query = '' } = parts
   // With an unescaped `?` in the password, as in `postgres://me:12?c@host`, part of the password
   // would be parsed as the port and leak into a connection error.

@@ -1,12 +1,10 @@
-import type { Backend, Command, CommandResult, Diagnostic } from '../../contract.ts'
-import { ArgumentRangeError, ArgumentTypeError, BackendError } from '../../errors.ts'
+import { ArgumentRangeError, ArgumentTypeError } from '../../errors.ts'
 import { describeValue } from '../../util/format.ts'
 import type { ApplicationNamespace } from '../shared/application-namespace.ts'
 import { checkApplicationNamespace } from '../shared/application-namespace.ts'
 import type { BackendDefinition, BackendSettings } from '../shared/backend-definition.ts'
 import { LazyBackend } from '../shared/lazy.ts'
 import { diagnoseCertificateCheck } from '../shared/parse-url.ts'
-import { suggestUrl } from '../shared/suggest-url.ts'
 import { readKeyOptions } from './drivers/key-options.ts'
 import type { RedisLike, RedisOptions } from './index.ts'
 import {
@@ -16,8 +14,6 @@ import {
   parseKeySettings,
   parseRedisUrl,
 } from './url.ts'
-
-const LOGIN_ERROR = /\b(?:WRONGPASS|NOAUTH)\b/
 
 export const REDIS: BackendDefinition = {
   kind: 'redis',
@@ -30,8 +26,6 @@ export const REDIS: BackendDefinition = {
       location.skipCertificateCheck === true,
       'remove sslmode=require, and set NODE_EXTRA_CA_CERTS for a custom CA',
     )
-    if (location.username !== undefined && location.password === undefined)
-      return new PasswordlessBackend(url, load, diagnostics)
     return new LazyBackend('redis', load, undefined, diagnostics)
   },
   fromClient(client, { log, ...settings }) {
@@ -42,44 +36,6 @@ export const REDIS: BackendDefinition = {
       (await import('./index.ts')).redis(client as RedisLike, options, log),
     )
   },
-}
-
-/**
- * The backend for `redis://NAME@host`. The drivers take the name for a user without a password, and
- * `redis-cli` takes it for the password. Only a failed login shows that the drivers are wrong.
- */
-class PasswordlessBackend extends LazyBackend {
-  readonly #advice: string
-
-  constructor(url: string, load: () => Promise<Backend>, diagnostics: readonly Diagnostic[]) {
-    super('redis', load, undefined, diagnostics)
-    this.#advice = `. The URL has a user, but no password. If the text before the @ is the password, write ${suggestUrl(url, 'redis')}`
-  }
-
-  override execute<C extends Command>(
-    commands: readonly C[],
-  ): readonly Promise<CommandResult<C>>[] {
-    return super.execute(commands).map((result) => result.catch((error) => this.#rethrow(error)))
-  }
-
-  override async *list(...args: Parameters<LazyBackend['list']>): ReturnType<LazyBackend['list']> {
-    try {
-      yield* super.list(...args)
-    } catch (error) {
-      this.#rethrow(error)
-    }
-  }
-
-  override async diagnose(): Promise<readonly Diagnostic[]> {
-    return (await super.diagnose()).map((each) =>
-      LOGIN_ERROR.test(each.message) ? { ...each, message: each.message + this.#advice } : each,
-    )
-  }
-
-  #rethrow(error: unknown): never {
-    if (!(error instanceof BackendError && LOGIN_ERROR.test(error.message))) throw error
-    throw new BackendError(error.code, error.message + this.#advice, { cause: error.cause })
-  }
 }
 
 function findClientKeyPrefix(client: object): ApplicationNamespace | undefined {
