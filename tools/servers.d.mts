@@ -2,7 +2,14 @@
 
 export function findServer(variable: 'REDIS_SERVER' | 'ETCD'): string
 export function findServer(
-  variable: 'REDIS_SERVER' | 'ETCD' | 'POSTGRES' | 'MONGOD' | 'MYSQLD' | 'KUBE_APISERVER',
+  variable:
+    | 'REDIS_SERVER'
+    | 'ETCD'
+    | 'POSTGRES'
+    | 'MONGOD'
+    | 'MYSQLD'
+    | 'KUBE_APISERVER'
+    | 'KUBECTL',
   env?: NodeJS.ProcessEnv,
 ): string | undefined
 

@@ -9,7 +9,7 @@
 import { execFile, spawnSync } from 'node:child_process'
 import { existsSync, globSync, mkdirSync, rmSync, symlinkSync, writeFileSync } from 'node:fs'
 import { homedir } from 'node:os'
-import { delimiter, dirname, join, resolve } from 'node:path'
+import { basename, delimiter, dirname, join, resolve } from 'node:path'
 import { fileURLToPath } from 'node:url'
 import { promisify } from 'node:util'
 import { installPackages } from './packages.mjs'
@@ -46,6 +46,8 @@ const ROLES = {
     current: 'kubernetes-1.34',
     system: () => undefined,
   },
+  // No server, but the reference for how a kubeconfig is read.
+  KUBECTL: { program: 'kubectl', current: 'kubectl-1.34', system: () => undefined },
 }
 
 /** The versions that can be installed. */
@@ -68,6 +70,7 @@ export const SERVERS = {
     variable: 'KUBE_APISERVER',
     ...fromConda('kubernetes-server=1.34', '--no-deps'),
   },
+  'kubectl-1.34': { variable: 'KUBECTL', ...fromConda('kubernetes-client=1.34') },
 }
 
 /**
@@ -97,7 +100,8 @@ export function isCurrent(name) {
 
 /** Returns the version that a server reports, or `undefined` if it cannot be started. */
 export function versionOf(program) {
-  const { error, stdout } = spawnSync(program, ['--version'], { encoding: 'utf8' })
+  const args = basename(program) === 'kubectl' ? ['version', '--client'] : ['--version']
+  const { error, stdout } = spawnSync(program, args, { encoding: 'utf8' })
   return error
     ? undefined
     : /(?:v=|Version: |Ver |version v|SQL\) |Kubernetes )v?(\d\S*)/.exec(stdout)?.[1]

@@ -131,7 +131,9 @@ function requireOptionalPrograms() {
     const program = findServer(variable)
     return !program || versionOf(program) === undefined
   }
-  const missing = ['POSTGRES', 'MYSQLD', 'MONGOD', 'KUBE_APISERVER'].filter(isServerMissing)
+  const missing = ['POSTGRES', 'MYSQLD', 'MONGOD', 'KUBE_APISERVER', 'KUBECTL'].filter(
+    isServerMissing,
+  )
   if (spawnSync('go', ['version']).error) missing.push('go')
   if (spawnSync('promtool', ['--version']).error) missing.push('promtool')
   if (missing.length === 0) return
