@@ -55,8 +55,8 @@ const RULES: readonly (readonly [files: RegExp, imports: string])[] = [
     `${BASE}|core/.*|${BACKENDS}|backends/\\w+/connection|backends/redis/drivers/(?:clients|connection|index)|backends/redis/errors|backends/etcd/key-space`,
   ],
   [/^(?:http-status|index|locks|entries\/|telemetry\/|testing\/|ui\/)/, LIBRARY],
-  // Like a custom store, these use only `holdfast/store`.
-  [/^stores\//, 'entries/store'],
+  // Like a custom store, these reach the client only through `holdfast/store`.
+  [/^stores\//, `entries/store|${SHARED}`],
   [/^cli\/kubernetes-backend$/, 'contract|entries/store|stores/kubernetes/(?:store|kubeconfig)'],
   [/^cli\//, `${LIBRARY}|ui/.*`],
   [/^/, 'nothing'],
@@ -77,7 +77,7 @@ const PACKAGES: Readonly<Record<string, string>> = {
   'backends/postgres/load-driver': 'pg|postgres',
   'backends/redis/drivers/load-driver': 'ioredis|redis',
   'cli/supervisor/task': 'cross-spawn',
-  'stores/kubernetes/kubeconfig': '@kubernetes/client-node',
+  'stores/kubernetes/load-config': '@kubernetes/client-node',
   'jobs/cron': 'croner',
   'runtime/runtime': 'bun:ffi',
 }

@@ -6,12 +6,12 @@
  */
 import type { Connect } from '../../entries/store.ts'
 import { createConnect } from '../../entries/store.ts'
-import type { KubeConfigLike } from './kubeconfig.ts'
 import { isKubeConfig, parseKubernetesUrl } from './kubeconfig.ts'
+import type { KubeConfigLike } from './load-config.ts'
 import { createKubernetesStore } from './store.ts'
 
 export * from '../../entries/store.ts'
-export type { KubeConfigLike } from './kubeconfig.ts'
+export type { KubeConfigLike } from './load-config.ts'
 
 /**
  * Creates a lock client that keeps each lock in a Lease. It shares its locks with the clients of the
@@ -19,8 +19,8 @@ export type { KubeConfigLike } from './kubeconfig.ts'
  *
  * The target is `'kubernetes://'` for the namespace of the pod or of the current context,
  * `'kubernetes://NAMESPACE'`, or a loaded `KubeConfig`. It defaults to `HOLDFAST_URL`. A URL finds
- * the cluster and the credentials in `KUBECONFIG`, in `~/.kube/config`, or else in the pod's
- * service account. A kubeconfig's `tokenFile` and the variable `HTTPS_PROXY` are ignored.
+ * the cluster and the credentials as kubectl does: in `KUBECONFIG`, in `~/.kube/config`, or else in
+ * the pod's service account. The variable `HTTPS_PROXY` is ignored.
  *
  * @example
  * ```ts

@@ -1,28 +1,12 @@
-/** The only use of `@kubernetes/client-node`, which supplies the address and the credentials. */
+/** The target of `connect`, and the address and the credentials that it supplies for a request. */
 import type { RequestOptions } from 'node:https'
 import { BackendError } from '../../entries/store.ts'
+import { configError } from './config-error.ts'
+import type { KubeConfigLike } from './load-config.ts'
+import { loadConfig } from './load-config.ts'
 
 /** The name of a namespace is a DNS label (RFC 1123). */
 const URL_PATTERN = /^kubernetes:(?:\/\/([a-z\d](?:[a-z\d-]{0,61}[a-z\d])?)?\/?)?$/
-
-/** A `KubeConfig` of `@kubernetes/client-node`. Its current context must not change afterwards. */
-export interface KubeConfigLike {
-  /** Returns the name of the current context. */
-  getCurrentContext(): string
-  /** Returns a context, whose namespace holds the locks. Without one, `default` does. */
-  getContextObject(name: string): { readonly namespace?: string | undefined } | null
-  /** Returns the address of the API server, and of a proxy to reach it through. */
-  getCurrentCluster(): { readonly server: string; readonly proxyUrl?: string | undefined } | null
-  /** Adds the TLS settings and the credentials to the options of a request. */
-  applyToHTTPSOptions(options: object): Promise<void>
-}
-
-/** The further methods of a `KubeConfig` with which holdfast loads one itself. */
-interface LoadableKubeConfig extends KubeConfigLike {
-  loadFromDefault(): void
-  getCurrentUser(): { readonly name: string } | null
-  setCurrentContext(context: string): void
-}
 
 export interface KubernetesTarget {
   /** Defaults to the user's kubeconfig, or else the configuration of the pod. */
@@ -80,7 +64,7 @@ export class Credentials {
   }
 
   async #resolve(): Promise<Access> {
-    const config = this.#target.config ?? (this.#loaded ??= await load(this.#first?.context))
+    const config = this.#target.config ?? (this.#loaded ??= await loadConfig(this.#first?.context))
     const context = config.getCurrentContext()
     const cluster = config.getCurrentCluster()
     if (!cluster) throw configError('the kubeconfig has no current cluster; select a context')
@@ -91,11 +75,8 @@ export class Credentials {
       throw configError(`the kubeconfig no longer selects ${this.#first.server}; select it again`)
     const options = {}
     await config.applyToHTTPSOptions(options).catch((error: unknown) => {
-      // A SyntaxError quotes a plugin's output, and a `cause` would show the plugin's arguments.
-      const reason = error instanceof SyntaxError ? 'its plugin must print JSON' : String(error)
-      // A credential plugin that has worked before is likely to recover.
-      const code = this.#first ? 'UNAVAILABLE' : 'INVALID_CONFIG'
-      throw new BackendError(code, `kubernetes: the kubeconfig is unusable: ${reason}`)
+      // A file or a credential plugin that has worked before is likely to recover.
+      throw new BackendError(this.#first ? 'UNAVAILABLE' : 'INVALID_CONFIG', explainFailure(error))
     })
     const namespace = this.#target.namespace ?? config.getContextObject(context)?.namespace?.trim()
     const isDirectTls = server.startsWith('https:') && !cluster.proxyUrl
@@ -104,33 +85,9 @@ export class Credentials {
   }
 }
 
-/** Loads the user's kubeconfig, or else the configuration of the pod, and selects `context`. */
-async function load(context: string | undefined): Promise<KubeConfigLike> {
-  const name = '@kubernetes/client-node'
-  let config
-  // An `import()` directly inside `try` tells bundlers that the package is optional.
-  try {
-    config = new (await import('@kubernetes/client-node')).KubeConfig() as LoadableKubeConfig
-  } catch (cause) {
-    const reason = String(cause).split('\n')[0]
-    throw configError(
-      `${name} is missing or failed to load (${reason}). Run npm install ${name}`,
-      cause,
-    )
-  }
-  try {
-    config.loadFromDefault()
-  } catch (error) {
-    // The further lines of a YAML error quote the file, which contains credentials.
-    throw configError(`the kubeconfig cannot be loaded: ${String(error).split('\n')[0]}`)
-  }
-  // The package makes up this context if it finds no configuration.
-  if (config.getCurrentContext() === 'loaded-context' && config.getCurrentUser()?.name === 'user')
-    throw configError("found no cluster; set KUBECONFIG, or mount the pod's service account token")
-  if (context !== undefined) config.setCurrentContext(context)
-  return config
-}
-
-function configError(message: string, cause?: unknown): BackendError {
-  return new BackendError('INVALID_CONFIG', `kubernetes: ${message}`, { cause })
+function explainFailure(error: unknown): string {
+  if (error instanceof BackendError) return error.message
+  // A SyntaxError quotes a plugin's output, and a `cause` would show the plugin's arguments.
+  const reason = error instanceof SyntaxError ? 'its plugin must print JSON' : String(error)
+  return `kubernetes: the kubeconfig is unusable: ${reason}`
 }

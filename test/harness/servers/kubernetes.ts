@@ -72,13 +72,15 @@ export class KubernetesServer {
   /** The token of a member of `system:masters`. */
   readonly adminToken: string = randomUUID()
   readonly #directory = mkdtempSync(join(tmpdir(), 'holdfast-kubernetes-'))
+  readonly #extraArgs: readonly string[]
   #process: ChildProcess | undefined
   #logTail = ''
   #hasEnded = false
 
-  private constructor(port: number, etcd: Etcd) {
+  private constructor(port: number, etcd: Etcd, extraArgs: readonly string[]) {
     this.port = port
     this.etcd = etcd
+    this.#extraArgs = extraArgs
   }
 
   /** Whether `kube-apiserver` is not installed, or its client cannot run. If so, prints why. */
@@ -88,8 +90,8 @@ export class KubernetesServer {
     return KUBE_APISERVER === undefined
   }
 
-  static async start(): Promise<KubernetesServer> {
-    const server = new KubernetesServer(await freePort(), await Etcd.start())
+  static async start(extraArgs: readonly string[] = []): Promise<KubernetesServer> {
+    const server = new KubernetesServer(await freePort(), await Etcd.start(), extraArgs)
     try {
       server.#writeCredentials()
       await server.launch()
@@ -303,6 +305,7 @@ export class KubernetesServer {
       '--enable-priority-and-fairness=false',
       `--runtime-config=api/all=false,${API_GROUPS.map((group) => `${group}=true`).join()}`,
       `--disable-admission-plugins=${ADMISSION_PLUGINS_OF_OTHER_GROUPS.join()}`,
+      ...this.#extraArgs,
     ]
   }
 
