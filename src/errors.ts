@@ -6,7 +6,7 @@
  * holdfast, and users see them as their base class.
  */
 import { brandErrors } from './util/brand-errors.ts'
-import { formatDuration } from './util/format.ts'
+import { escapeMessage, formatDuration } from './util/format.ts'
 import { toJsonRecord } from './util/json.ts'
 
 /**
@@ -40,7 +40,7 @@ export class HoldfastError extends Error {
     message: string,
     options?: { cause?: unknown },
   ) {
-    super(message, options)
+    super(escapeMessage(message), options)
     this.code = code
     this.lockName = lockName
   }

@@ -39,6 +39,8 @@ export interface Permits {
  * its parsed value. Values with any other placeholder remain strings.
  */
 interface ValueTypeByPlaceholder {
+  /** A host name or an IP address. */
+  readonly ADDRESS: string
   /** In milliseconds. */
   readonly DURATION: number
   /** A cron expression. It is validated later, together with its time zone. */
@@ -99,17 +101,26 @@ export const COMMON_OPTIONS = {
   help: { short: 'h', help: 'print this help' },
 } as const
 
+/** Returns the arguments that can be options. What follows `--` is a name or a command. */
+export function getArgsBeforeSeparator(args: readonly string[]): readonly string[] {
+  return args.includes('--') ? args.slice(0, args.indexOf('--')) : args
+}
+
 /**
  * Splits arguments into typed option values and positional arguments.
  *
+ * @param advise - Returns the advice for an unknown option that is not a typo.
  * @throws ExitError with code 64 if an option is unknown or has an invalid value.
  */
 export function parseOptions<O extends OptionSpecs>(
   options: O,
   args: readonly string[],
+  advise?: (flag: string) => string | undefined,
 ): { readonly values: OptionValues<O>; readonly positionals: readonly string[] } {
   const names = Object.keys(options)
-  const singleDashed = args.find((arg) => names.some((name) => arg === `-${name}`))
+  const singleDashed = getArgsBeforeSeparator(args).find((arg) =>
+    names.some((name) => arg === `-${name}`),
+  )
   if (singleDashed !== undefined)
     throw usageError(`${singleDashed} needs another dash: -${singleDashed}`)
   const configs = Object.entries(options).map(([name, option]) => {
@@ -132,11 +143,17 @@ export function parseOptions<O extends OptionSpecs>(
     // Keep only the first sentence of Node's `parseArgs` error. The rest suggests putting the
     // argument after `--`, which in holdfast starts the child command.
     const [firstSentence = ''] = getErrorMessage(error).split(/\.(?:\s|$)/, 1)
-    const message = redactSecrets(firstSentence)
-    const unknownFlag = /^Unknown option '(--[^'=]+)/.exec(message)?.[1] ?? ''
-    throw usageError(`${message}${didYouMean(unknownFlag, names.map(formatFlag))}`)
+    const flag = /^Unknown option '(.*?)'?$/s.exec(firstSentence)?.[1]
+    if (flag === undefined) throw usageError(firstSentence)
+    const advice = advise?.(flag)
+    const typoHint = flag.startsWith('--') ? didYouMean(flag, names.map(formatFlag)) : ''
+    const hint = typoHint || (advice ? `; ${advice}` : '')
+    throw usageError(`Unknown option '${redactSecrets(flag)}'${hint}`)
   }
 }
+
+/** Bounds the work of the parsers. The library limits the other values, such as a label. */
+const MAX_PARSED_LENGTH = 512
 
 function parseValue(name: string, { value: placeholder }: OptionSpec, rawValue: unknown): unknown {
   if (placeholder === undefined) return rawValue === true
@@ -145,6 +162,8 @@ function parseValue(name: string, { value: placeholder }: OptionSpec, rawValue: 
   // not silently fall back to the default, or listen on every interface.
   if (rawValue === '') throw usageError(`${flag} is empty; is its variable set?`)
   if (typeof rawValue !== 'string' || !Object.hasOwn(PARSERS, placeholder)) return rawValue
+  if (rawValue.length > MAX_PARSED_LENGTH)
+    throw usageError(`${flag} has ${rawValue.length} characters; the limit is ${MAX_PARSED_LENGTH}`)
   return PARSERS[placeholder as keyof ValueTypeByPlaceholder](rawValue, flag)
 }
 
@@ -164,8 +183,14 @@ const PARSERS: {
     flag: string,
   ) => ValueTypeByPlaceholder[K]
 } = {
+  ADDRESS(value, flag) {
+    // A URL would be sent to the resolver, and quoted in its error.
+    if (/[\s/@]/.test(value))
+      throw invalidValueError(flag, value, 'a host name or an IP address, such as 0.0.0.0')
+    return value
+  },
   DURATION: (value, flag) =>
-    SECONDS_PATTERN.test(value) ? Number(value) * 1000 : parseDuration(redactSecrets(value), flag),
+    SECONDS_PATTERN.test(value) ? Number(value) * 1000 : parseDuration(value, flag),
   EXPR(value, flag) {
     const fields = value.trim().split(/\s+/)
     // Of an unquoted expression, only the first field arrives here, or a file name in place of `*`.
@@ -175,7 +200,7 @@ const PARSERS: {
         value,
         `five fields in quotes, as in ${flag} '30 2 * * 1-5'. Without quotes, the shell splits them, and replaces * with file names`,
       )
-    return redactSecrets(fields.join(' '))
+    return fields.join(' ')
   },
   N(value, flag) {
     if (!/^\d{1,16}(\.\d{1,9})?$/.test(value)) throw invalidValueError(flag, value, 'a number')

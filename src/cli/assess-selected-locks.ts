@@ -3,7 +3,6 @@ import type { AssessedLock } from '../admin/status.ts'
 import { assessLocks } from '../admin/status.ts'
 import type { Locks } from '../locks.ts'
 import { getErrorMessage } from '../util/error-info.ts'
-import { stripControlChars } from '../util/format.ts'
 import { logInfo } from './output.ts'
 
 /**
@@ -23,7 +22,7 @@ export async function assessSelectedLocks(
         if (!selectedKeys.has(toKey(lock))) listing.push(lock)
   } catch (error) {
     // A user may be allowed to inspect a lock, but not to list all of them.
-    logInfo(`cannot check for a deadlock: ${stripControlChars(getErrorMessage(error))}`)
+    logInfo(`cannot check for a deadlock: ${getErrorMessage(error)}`)
   }
   return assessLocks(listing).slice(0, selected.length)
 }

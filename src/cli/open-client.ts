@@ -7,7 +7,6 @@ import type { ConnectOptions } from '../entries/config.ts'
 import type { QueueKind } from '../core/request/options.ts'
 import { QUEUE_KINDS } from '../core/request/options.ts'
 import { getErrorCode, getErrorMessage } from '../util/error-info.ts'
-import { stripControlChars } from '../util/format.ts'
 import type { Admin, LockStatus } from '../admin/admin.ts'
 import type { Locks } from '../locks.ts'
 import { getDependencies } from '../locks.ts'
@@ -106,8 +105,7 @@ export async function withLockClient<T>(
   const { backend, locks } = await openClient(url)
   // Only the `file:` backend reports a missing directory.
   const missingPath = (backend as Partial<FileBackend>).directoryPathIfMissing
-  if (missingPath !== undefined)
-    logInfo(`${stripControlChars(missingPath)} does not exist; the first lock creates it`)
+  if (missingPath !== undefined) logInfo(`${missingPath} does not exist; the first lock creates it`)
   try {
     return await callback(locks)
   } finally {

@@ -1,6 +1,9 @@
-/** Writes log messages to stderr and results to stdout, as text or, with `--json`, as JSON. */
+/**
+ * Writes log messages to stderr and results to stdout, as text or, with `--json`, as JSON. It
+ * escapes invisible characters, so callers pass names and errors as they are.
+ */
 import { isatty } from 'node:tty'
-import { stripControlChars, toPrintableJson } from '../util/format.ts'
+import { escapeControlChars, escapeMessage, toPrintableJson } from '../util/format.ts'
 import { EXIT_CODE, ExitError } from './exit.ts'
 import { LogWriter } from './log-writer.ts'
 import { print } from './terminal.ts'
@@ -55,7 +58,7 @@ export function logUnlessQuiet(message: string, event?: CliEvent): void {
 function formatLog(message: string, event: CliEvent): string {
   return options.json
     ? `${toPrintableJson({ ...event, message, at: new Date().toISOString() })}\n`
-    : `holdfast: ${stripEachLine(message)}\n`
+    : `holdfast: ${escapeMessage(message)}\n`
 }
 
 function writeLog(text: string): void {
@@ -89,7 +92,7 @@ export function logUnlessUnattended(message: string, event?: CliEvent): void {
 
 /** Overwrites the terminal's progress line. A long message is truncated instead of wrapped. */
 export function updateProgressLine(message: string): void {
-  writeLog(`\r\u001B[K\u001B[?7lholdfast: ${stripControlChars(message)}\u001B[?7h`)
+  writeLog(`\r\u001B[K\u001B[?7lholdfast: ${escapeControlChars(message)}\u001B[?7h`)
   hasProgressLine = true
 }
 
@@ -110,7 +113,8 @@ export function printResult(text: string, value: unknown): boolean {
 
 /** Returns `text` by default, or `value` as JSON with `--json`. */
 export function formatResult(text: string, value: unknown): string {
-  return options.json ? `${toPrintableJson(value, 2)}\n` : text
+  if (options.json) return `${toPrintableJson(value, 2)}\n`
+  return text.split('\n').map(escapeControlChars).join('\n')
 }
 
 /**
@@ -125,9 +129,4 @@ export function printOrThrow(text: string): void {
     EXIT_CODE.outputFailed,
     `the output is incomplete (${errorCode}); check the file or the program that receives stdout`,
   )
-}
-
-/** A message may quote a server or another client, which must not control the terminal. */
-function stripEachLine(text: string): string {
-  return text.split('\n').map(stripControlChars).join('\n')
 }

@@ -4,15 +4,16 @@
  */
 import type { Locks } from '../locks.ts'
 import { realRuntime } from '../runtime/runtime.ts'
-import { stripControlChars } from '../util/format.ts'
 import { quoteForShell } from '../util/shell.ts'
+import { formatName } from './terminal.ts'
 
 const MAX_MATCHES = 5
 /** Limits the scan of a server with very many locks. */
 const SEARCH_LIMIT_MS = 2000
 
 /**
- * Checks whether a name that has no lock and no job could be in use under a prefix.
+ * Checks whether a name that has no lock and no job could be in use under a prefix, or was
+ * copied with the escapes of a table.
  *
  * @param isStartOfName - Whether `name` may be followed by more characters, as for `holdfast ls`.
  * @returns A sentence for the operator, or `undefined` if no name matches.
@@ -22,6 +23,8 @@ export async function describePrefixedNames(
   name: string,
   isStartOfName = false,
 ): Promise<string | undefined> {
+  if (/⟨[\da-f]+⟩/.test(name))
+    return 'If ⟨…⟩ stands for an invisible character, take the name from a pipe, as in "$(holdfast ls -q PREFIX)"'
   const deadline = realRuntime.monotonicMs() + SEARCH_LIMIT_MS
   const matches = new Set<string>()
   const search = async (listing: AsyncIterable<{ readonly name: string }>): Promise<boolean> => {
@@ -50,6 +53,6 @@ function hasPrefixBefore(fullName: string, name: string, isStartOfName: boolean)
 /** Describes a name that has no holder. It is called free only if no prefixed name is in use. */
 export function describeUnheldName(name: string, prefixHint: string | undefined): string {
   return prefixHint === undefined
-    ? `${stripControlChars(name)} is free`
-    : `no lock has the exact name ${stripControlChars(name)}. ${prefixHint}`
+    ? `${formatName(name)} is free`
+    : `no lock has the exact name ${formatName(name)}. ${prefixHint}`
 }

@@ -1,14 +1,15 @@
 /** Runs a CLI command, and turns its result or error into a message and an exit status. */
-import { stripControlChars } from '../util/format.ts'
 import type { CliCommand } from './args.ts'
-import { parseOptions } from './args.ts'
+import { getArgsBeforeSeparator, parseOptions } from './args.ts'
 import type { ExitStatus } from './exit.ts'
 import { EXIT_CODE, ExitError, exitWith, getExitCode, usageError } from './exit.ts'
 import { formatCommandHelp, formatSynopsis } from './help.ts'
+import { URL_ADVICE, checkNameHasNoPassword } from './misplaced-url.ts'
 import { print, redactSecrets } from './terminal.ts'
 import { configureOutput, flushLog, logInfo, setLogBlocking } from './output.ts'
 import { isToken } from './token.ts'
-import { formatError, getStackFrames, redactTokens } from '../util/format-error.ts'
+import { redactTokens } from '../util/format.ts'
+import { formatError, getStackFrames } from '../util/format-error.ts'
 
 /** How long the exit waits for the reader of stderr. Nothing needs renewing by then. */
 const EXIT_FLUSH_MS = 5000
@@ -47,11 +48,12 @@ export async function runCommand(
   command: CliCommand,
   args: readonly string[],
 ): Promise<ExitStatus> {
-  const hasSeparator = command.hasChildCommand && args.includes('--')
-  const cliArgs = hasSeparator ? args.slice(0, args.indexOf('--')) : args
+  const cliArgs = command.hasChildCommand ? getArgsBeforeSeparator(args) : args
   // Apply `--json` before parsing, so that usage errors are reported as JSON too.
-  configureOutput({ json: cliArgs.includes('--json') })
-  const { values, positionals } = parseOptions(command.options, cliArgs)
+  configureOutput({ json: getArgsBeforeSeparator(args).includes('--json') })
+  const { values, positionals } = parseOptions(command.options, cliArgs, (flag) =>
+    adviseOnUnknownFlag(command, flag),
+  )
   // In `run backup pg_dump -h db`, `-h` names a host. Help would exit with 0, without a backup.
   const hasExtraArgs = positionals.slice(command.positional ? 1 : 0).some(Boolean)
   if (values['help'] && !hasExtraArgs) {
@@ -61,7 +63,32 @@ export async function runCommand(
   configureOutput(values)
   const childCommand = args.slice(cliArgs.length + 1)
   validatePositionals(name, command, positionals, childCommand)
-  return command.execute({ values, positional: positionals[0] ?? '', childCommand })
+  const [positional = ''] = positionals
+  try {
+    return await command.execute({ values, positional, childCommand })
+  } catch (error) {
+    // An error of the library, as in an outage, may quote the name.
+    if (!(error instanceof ExitError)) checkNameHasNoPassword(positional)
+    throw error
+  }
+}
+
+/** What to write for those options of flock(1) that holdfast lacks. */
+const ADVICE_BY_FLOCK_FLAGS: readonly (readonly [flags: string, advice: string])[] = [
+  ['-c --command', "write the command after --, as in -- sh -c 'COMMAND'"],
+  ['-x -e --exclusive', 'omit it, because a lock is exclusive by default'],
+  ['--timeout', 'write --wait'],
+  ['--nb', 'write --nonblock'],
+  ['--close', 'write --no-wait-children'],
+]
+
+function adviseOnUnknownFlag(command: CliCommand, flag: string): string | undefined {
+  if (command.hasChildCommand) {
+    const [, advice] =
+      ADVICE_BY_FLOCK_FLAGS.find(([flags]) => flags.split(' ').includes(flag)) ?? []
+    return advice
+  }
+  return command.positional && 'if it is part of a name, write the name last, after --'
 }
 
 /** @throws ExitError with code 64 if an argument is missing or unexpected. */
@@ -76,7 +103,9 @@ function validatePositionals(
   if (first === undefined && placeholder && !placeholder.startsWith('['))
     throw usageError(`${placeholder} is missing; write ${name} ${formatSynopsis(command, '')}`)
   if (first !== undefined && !placeholder)
-    throw usageError(`unexpected argument '${redactSecrets(first)}'; ${name} takes no argument`)
+    throw usageError(
+      `unexpected argument '${redactSecrets(first)}'; ${name} takes no argument${first.includes('://') ? `. ${URL_ADVICE}` : ''}`,
+    )
   // The advice does not repeat the command, which has lost its quotes and options such as `-n`.
   if (hasChildCommand && childCommand.length === 0)
     throw usageError(
@@ -90,6 +119,7 @@ function validatePositionals(
   let advice = `See ${name} --help`
   if (/^(?:ms|[smhd]|(?:sec|min|hour|day)\w*)$/.test(rest[0] ?? ''))
     advice = 'Write a duration without spaces, such as 5m'
+  if (extraArgs.includes('://')) advice = URL_ADVICE
   if (Object.hasOwn(command.options, 'token') && [first ?? '', ...rest].some(isToken))
     advice = 'Pass the token in --token or HOLDFAST_TOKEN'
   throw usageError(
@@ -107,9 +137,8 @@ function reportError(error: unknown): number {
 
 function formatFatalError(error: unknown, code: number): string {
   if (error instanceof ExitError) return error.message
-  // The message may quote a server reply, which could contain terminal escape sequences, or
-  // an option, which could be a misplaced token.
-  if (code !== EXIT_CODE.internalError) return stripControlChars(redactTokens(formatError(error)))
+  // The message may quote an argument, which could be a misplaced token.
+  if (code !== EXIT_CODE.internalError) return redactTokens(formatError(error))
   const { name = 'Error' } = Object(error) as Partial<Error>
   return `this is a bug in holdfast: ${name}: ${formatError(error)}\n${getStackFrames(error) ?? ''}`
 }

@@ -6,7 +6,7 @@ import type { JobSkip } from '../jobs/types.ts'
 import type { ScheduleOptions } from '../jobs/cron.ts'
 import { createCalendar, resolveSchedule } from '../jobs/cron.ts'
 import { getErrorMessage } from '../util/error-info.ts'
-import { stripControlChars } from '../util/format.ts'
+import { redactTokens } from '../util/format.ts'
 import type { ExitStatus } from './exit.ts'
 import { EXIT_CODE, ExitError, getExitCode, usageError } from './exit.ts'
 import { describeOverdueRun, describeSkip } from './format-job.ts'
@@ -14,7 +14,6 @@ import { logDebug, logInfo, logUnlessUnattended } from './output.ts'
 import type { Grant } from './supervisor/run-command.ts'
 import { runUnderLock } from './supervisor/run-command.ts'
 import type { Task } from './supervisor/task.ts'
-import { redactSecrets } from './terminal.ts'
 import type { WaitPolicy } from './wait-options.ts'
 import { describeHolders, isConflictSilent } from './wait-options.ts'
 
@@ -39,13 +38,13 @@ export function parseSchedule(
     if (timeZone !== undefined) throw usageError('--time-zone requires --cron')
     return undefined
   }
-  const schedule = { cron, timeZone: timeZone && redactSecrets(timeZone) }
+  const schedule = { cron, timeZone }
   try {
     createCalendar(resolveSchedule(schedule))
   } catch (error) {
     if (getExitCode(error) !== EXIT_CODE.usage) throw error
     throw usageError(
-      stripControlChars(getErrorMessage(error))
+      redactTokens(getErrorMessage(error))
         .replace(/^cron\b/, '--cron')
         .replace(/^timeZone\b/, '--time-zone')
         .replace(/^unknown time zone/, '--time-zone is the unknown zone'),
@@ -68,10 +67,10 @@ export function runJob(
   let isRunning = false
   const warn: JobWarner = (code, message) => {
     const event = { type: EVENT_TYPE_BY_WARNING[code], name }
-    if (code !== 'JOB_OVERDUE') return logInfo(stripControlChars(message), event)
+    if (code !== 'JOB_OVERDUE') return logInfo(message, event)
     // The overdue run of another process is reported as the error of the skip.
     if (!isRunning || task.maxHoldMs < Infinity) return
-    logInfo(`${stripControlChars(message)} To limit a run, use --max-hold`, event)
+    logInfo(`${message} To limit a run, use --max-hold`, event)
   }
   const job = new JobCoordinator(getDependencies(locks), name, schedule, warn)
   const claimJob = async (): Promise<Grant> => {

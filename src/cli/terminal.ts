@@ -1,19 +1,25 @@
 /** Terminal text: synchronous output, redaction, display width and column layout. */
 import { writeSync } from 'node:fs'
-import { stripControlChars } from '../util/format.ts'
-import { redactTokens } from '../util/format-error.ts'
+import { escapeControlChars, redactTokens } from '../util/format.ts'
+
+const MAX_QUOTED_ARGUMENT_LENGTH = 256
 
 /**
- * Removes control characters and anything that could be a password or a token from user input, so
- * that an error can quote it. Errors end up in logs, and a user who forgets `--url` types
- * `holdfast redis://:secret@host`.
+ * Removes anything that could be a password or a token from an argument, so that an error can quote
+ * it. Errors end up in logs, and a user who forgets `--url` types `holdfast redis://:secret@host`.
  */
 export function redactSecrets(input: string): string {
-  return stripControlChars(
+  if (input.length > MAX_QUOTED_ARGUMENT_LENGTH) return `<${input.length} characters>`
+  return escapeControlChars(
     redactTokens(input)
-      .replace(/:\/\/.*/s, '://…')
+      .replace(/(:\/\/|password=).*/is, '$1…')
       .replace(/:.*@/s, ':…@'),
   )
+}
+
+/** Quotes a name that starts or ends with a space, which would not show otherwise. */
+export function formatName(name: string): string {
+  return name === name.trim() ? name : `"${name}"`
 }
 
 /** How many times `print` sleeps for 1 ms on a full pipe before it drops the remaining output. */
@@ -40,27 +46,30 @@ export function print(fd: 1 | 2, text: string): string | undefined {
   return undefined
 }
 
+/** Includes the parts of an emoji that are drawn on top of its first one. */
+const ZERO_WIDTH_CHARS = /\u200D\p{Extended_Pictographic}|[\p{Mn}\p{Me}\p{Cf}\p{Emoji_Modifier}]/gu
 const DOUBLE_WIDTH_CHARS =
   /[\u1100-\u115F\u2E80-\uA4CF\uAC00-\uD7A3\uF900-\uFAFF\uFE30-\uFE6F\uFF00-\uFF60\uFFE0-\uFFE6\u{20000}-\u{3FFFD}]|\p{Emoji_Presentation}/gu
 
 /**
- * Estimates how many terminal columns a string occupies. Combining marks take none; East Asian
- * characters and emoji take two.
+ * Estimates how many terminal columns a string occupies. Combining marks and joiners take none;
+ * East Asian characters and emoji take two.
  */
 export function getDisplayWidth(text: string): number {
-  return text.replaceAll(DOUBLE_WIDTH_CHARS, '--').replaceAll(/\p{Mn}|\p{Me}/gu, '').length
+  return text.replaceAll(ZERO_WIDTH_CHARS, '').replaceAll(DOUBLE_WIDTH_CHARS, '--').length
 }
 
 /**
- * Formats rows as aligned columns.
+ * Formats rows as aligned columns. Cells are escaped first, because that changes their width.
  *
  * @param maxWidth - The line width at which the last column wraps.
  */
 export function formatColumns(
-  rows: readonly (readonly string[])[],
+  rawRows: readonly (readonly string[])[],
   indent: string = '  ',
   maxWidth: number = Infinity,
 ): string {
+  const rows = rawRows.map((row) => row.map(escapeControlChars))
   const widths: number[] = []
   for (const row of rows)
     for (const [column, cell] of row.slice(0, -1).entries())
@@ -83,6 +92,7 @@ export function formatColumns(
  * one line, so that it can be copied.
  */
 export function wrapText(text: string, maxWidth: number): string[] {
+  if (maxWidth === Infinity) return [text]
   const lines: string[] = []
   for (const word of text.split(/ (?=[^`]*(?:`[^`]*`[^`]*)*$)/)) {
     const extendedLine = `${lines.at(-1)} ${word}`

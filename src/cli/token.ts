@@ -1,6 +1,5 @@
 /** Reads the token of a detached lease. It is a secret, so no message here quotes an argument. */
 import type { Participant } from '../core/request/owner-info.ts'
-import { stripControlChars } from '../util/format.ts'
 import { EXIT_CODE, ExitError, usageError } from './exit.ts'
 
 /** The format of `DetachedLease.token`, which starts with the fencing token. */
@@ -52,6 +51,6 @@ export function tokenRejectedError(name: string, isForceReleased = false): ExitE
     : 'its lease has expired or was released, or it belongs to another lock or server'
   return new ExitError(
     EXIT_CODE.leaseLost,
-    `the token does not hold "${stripControlChars(name)}": ${reason}. No other holder was affected; see holdfast show`,
+    `the token does not hold "${name}": ${reason}. No other holder was affected; see holdfast show`,
   )
 }

@@ -2,7 +2,7 @@
 import { withoutRetries } from '../admin/admin.ts'
 import type { QueueKind } from '../core/request/options.ts'
 import type { Locks } from '../locks.ts'
-import { formatDuration, stripControlChars } from '../util/format.ts'
+import { formatDuration } from '../util/format.ts'
 import type { ParsedArgs } from './args.ts'
 import { EXIT_CODE, ExitError, usageError } from './exit.ts'
 import { formatLockDetails } from './format-lock.ts'
@@ -65,7 +65,7 @@ export async function createConflictError(
   if (isConflictSilent(policy)) return new ExitError(conflictCode, '')
   const outcome = waitMs ? `timed out after ${formatDuration(waitMs)}` : 'did not wait'
   const details = await describeHolders(locks, name, kind)
-  return new ExitError(conflictCode, `"${stripControlChars(name)}" is held; ${outcome}${details}`)
+  return new ExitError(conflictCode, `"${name}" is held; ${outcome}${details}`)
 }
 
 /** Returns the lines that follow the error for a busy lock, or `''` if its holders are unknown. */

@@ -1,7 +1,7 @@
 /** Reports a slow acquisition, with force-release hints for unresponsive holders, and its end. */
 import type { Lease } from '../core/lease/lease.ts'
 import { subscribe } from '../telemetry/subscribe.ts'
-import { formatDuration, stripControlChars } from '../util/format.ts'
+import { formatDuration } from '../util/format.ts'
 import { formatForceReleaseHints } from './format-lock.ts'
 import { endProgressLine, isInteractive, logDebug, logInfo, updateProgressLine } from './output.ts'
 import { hasTokenOf } from './token.ts'
@@ -60,7 +60,7 @@ export function logAcquired(lease: Acquired, suffix = ''): void {
   const { name, mode, waitedMs, remainingMs: ttlMs } = lease
   const fencingToken = String(lease.fencingToken)
   logDebug(
-    `acquired "${stripControlChars(name)}" after ${formatDuration(waitedMs)}, fencing token ${fencingToken}${suffix}`,
+    `acquired "${name}" after ${formatDuration(waitedMs)}, fencing token ${fencingToken}${suffix}`,
     { type: 'lock.acquired', name, fencingToken, mode, waitedMs, ttlMs },
   )
 }

@@ -1,7 +1,7 @@
 /** Routes a client's warnings and debug messages to its logger, to `NODE_DEBUG`, or to Node. */
 import { HoldfastError } from '../errors.ts'
 import { getErrorCode } from './error-info.ts'
-import { escapeControlChars, formatDuration } from './format.ts'
+import { escapeControlChars, escapeMessage, formatDuration } from './format.ts'
 import { WarningLimiter } from './warning-limiter.ts'
 
 /**
@@ -147,8 +147,9 @@ export class Log {
   }
 
   /** Logs a warning. Without a working logger, Node prints it to stderr, followed by `detail`. */
-  warn(code: string, message: string, detail?: string): void {
-    const fields = { code: `HOLDFAST_${code}`, ...(detail && { detail }) }
+  warn(code: string, text: string, detail?: string): void {
+    const message = escapeMessage(text)
+    const fields = createFields(code, detail)
     if (!this.#warnThroughLogger(message, fields))
       this.#callApplication(() => process.emitWarning(message, { type: WARNING_TYPE, ...fields }))
   }
@@ -169,8 +170,9 @@ export class Log {
   }
 
   /** Like `warn`, but synchronous, because the caller may exit the process before the next tick. */
-  warnSync(code: string, message: string, detail?: string): void {
-    const fields = { code: `HOLDFAST_${code}`, ...(detail && { detail }) }
+  warnSync(code: string, text: string, detail?: string): void {
+    const message = escapeMessage(text)
+    const fields = createFields(code, detail)
     if (this.#warnThroughLogger(message, fields)) return
     const warning = Object.assign(createWarning(code, message), fields)
     try {
@@ -186,7 +188,7 @@ export class Log {
   /** Logs at debug level. `createMessage` is only called with a logger or `NODE_DEBUG`. */
   debug(createMessage: () => string): void {
     if (!this.#logger && !this.isNodeDebugEnabled) return
-    const message = createMessage()
+    const message = escapeMessage(createMessage())
     this.#print(message)
     this.#write('debug', message, {})
   }
@@ -200,7 +202,7 @@ export class Log {
     })
   }
 
-  /** Prints one line for `NODE_DEBUG`. The text may quote a server, so it is untrusted. */
+  /** Prints the text as one line for `NODE_DEBUG`. */
   #print(text: string): void {
     this.#printDebug?.('%s', escapeControlChars(text))
   }
@@ -247,6 +249,10 @@ function callLogger(
   if (isPino) return call(fields, message)
   const isWinston = Array.isArray(Reflect.get(logger, 'transports'))
   return call(isWinston ? { ...fields, message } : formatLine(message, fields))
+}
+
+function createFields(code: string, detail: string | undefined): LogFields {
+  return { code: `HOLDFAST_${code}`, ...(detail && { detail: escapeMessage(detail) }) }
 }
 
 function formatLine(message: string, { code, detail }: LogFields): string {

@@ -2,7 +2,7 @@
  * Builds the commands that messages suggest. A lock's name may come from a visitor, and an operator
  * may paste the command into sh, bash, zsh, fish, PowerShell or cmd.exe.
  */
-import { stripControlChars } from './format.ts'
+import { escapeControlChars } from './format.ts'
 
 /** A word that every shell passes on as it is. PowerShell splits one at a comma. */
 const PLAIN_PATTERN = /^[\w./][\w./:@+=-]*$/
@@ -24,7 +24,7 @@ const UNQUOTABLE_PATTERN = /["$`!%\u201C-\u201E&|<>^]|\\(?!\w)/
  *   cannot be copied.
  */
 export function quoteForShell(text: string): string | undefined {
-  if (UNQUOTABLE_PATTERN.test(text) || stripControlChars(text) !== text) return undefined
+  if (UNQUOTABLE_PATTERN.test(text) || escapeControlChars(text) !== text) return undefined
   return PLAIN_PATTERN.test(text) ? text : `"${text}"`
 }
 

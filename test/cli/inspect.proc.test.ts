@@ -253,7 +253,7 @@ test("a server's error message cannot control the terminal", async () => {
     const [command = '', ...rest] = args
     const { stdout, stderr } = await new CliSandbox().start([command, '--url', url, ...rest]).ended
     expect(stdout + stderr).toMatch(/hello/)
-    expect(stdout + stderr).not.toMatch(/[^\P{Cc}\n]/u)
+    expect(Buffer.from(stdout, 'latin1').toString() + stderr).not.toMatch(/[^\P{Cc}\n]/u)
   }
 })
 

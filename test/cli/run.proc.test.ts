@@ -240,12 +240,12 @@ describe('the command', () => {
       sandbox.sh(outer, `${rendezvous(outer, inner)}; ${nested(inner)} true`),
     )
     await selfNested.waitForStderr(
-      /^"x" is held by .* pid \d+ .*, which has started this program.* Acquire the lock only once/m,
+      /^ {2}"x" is held by .* pid \d+ .*, which has started this program.* Acquire the lock only once/m,
     )
-    await indirectlyNested.waitForStderr(/^"a" is held by .*, which has started this program/m)
+    await indirectlyNested.waitForStderr(/^ {2}"a" is held by .*, which has started this program/m)
     for (const command of deadlocked)
       await command.waitForStderr(
-        /^"[mn]" is held by a client that is waiting for "[mn]", which you hold/m,
+        /^ {2}"[mn]" is held by a client that is waiting for "[mn]", which you hold/m,
       )
   })
 })

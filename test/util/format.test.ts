@@ -1,5 +1,5 @@
 import { expect, test } from 'vitest'
-import { describeValue, didYouMean } from '../../src/util/format.ts'
+import { describeValue, didYouMean, escapeControlChars } from '../../src/util/format.ts'
 
 /** Quadratic work on this text would take hours, so the test would time out. */
 const HUGE = ':'.repeat(10_000_000)
@@ -24,6 +24,26 @@ test.each([
   ['\uFEFF@daily', "'⟨feff⟩@daily'"],
   ['redis://:secret@host', 'a URL'],
   ['app:secret@host', 'a URL'],
+  ['host=db password=secret', 'a URL'],
+  [`17.${'a'.repeat(22)}`, "'<token>'"],
 ])('the value %j is described as %s', (value, expected) => {
   expect(describeValue(value)).toBe(expected)
+})
+
+test.each([
+  ['Persian', 'کتاب\u200Cها'],
+  ['Sinhala', 'ශ්\u200Dරී'],
+  ['an emoji', '👩🏽\u200D💻'],
+  ['a flag', '🏳\uFE0F\u200D🌈'],
+])('a joiner in %s is part of the spelling, and is not escaped', (_, name) => {
+  expect(escapeControlChars(name)).toBe(name)
+})
+
+test.each([
+  ['a\u200Db', 'a⟨200d⟩b'],
+  ['锁\u200C定', '锁⟨200c⟩定'],
+  ['کتاب\u200C', 'کتاب⟨200c⟩'],
+  ['کتاب\u202Eها', 'کتاب⟨202e⟩ها'],
+])('the invisible character in %j is escaped', (name, expected) => {
+  expect(escapeControlChars(name)).toBe(expected)
 })

@@ -27,5 +27,5 @@ test("NODE_DEBUG=holdfast escapes the control characters in a server's reply", (
     server.listen(0, '127.0.0.1', () =>
       require('holdfast').connect('redis://127.0.0.1:' + server.address().port)
         .tryAcquire('a').catch(() => process.exit()))`
-  expect(getStderr('holdfast', program)).toContain('ERR ⟨1b⟩[2J⟨a⟩forged')
+  expect(getStderr('holdfast', program)).toContain('ERR ⟨1b⟩[2J⟨a⟩  forged')
 })

@@ -3,10 +3,10 @@ import type { Locks } from '../../locks.ts'
 import type { DetachedLease } from '../../primitives/detached-lease.ts'
 import { pollForSignals } from '../../runtime/next-tick.ts'
 import { isLockBusyError } from '../../util/error-info.ts'
-import { stripControlChars } from '../../util/format.ts'
 import type { CliCommand } from '../args.ts'
 import { COMMON_OPTIONS, DURATION_HELP, defineCommand } from '../args.ts'
 import { EXIT_CODE, ExitError, usageError } from '../exit.ts'
+import { checkNameHasNoPassword } from '../misplaced-url.ts'
 import { closeClient, openClient } from '../open-client.ts'
 import { logInfo, printResult, setLogBlocking } from '../output.ts'
 import { SignalHandler } from '../supervisor/signals.ts'
@@ -50,6 +50,7 @@ export const acquire: CliCommand = defineCommand({
   async execute({ values, positional: name }) {
     const { url, ttl, label } = values
     checkNameIsNotToken(name)
+    checkNameHasNoPassword(name)
     if (ttl === undefined)
       throw usageError('--ttl is missing; nothing renews this lease, so set one such as --ttl 30m')
     const policy = parseWaitPolicy(values)
@@ -103,13 +104,13 @@ async function printTokenOrRelease(
   if (!signal.aborted && printResult(`${token}\n`, lease)) return
   await locks.release(name, token).catch((error: unknown) => {
     logInfo(
-      `"${stripControlChars(name)}" may stay held until its lease expires; to free it, use holdfast release with --force --fencing-token ${fencingToken}`,
+      `"${name}" may stay held until its lease expires; to free it, use holdfast release with --force --fencing-token ${fencingToken}`,
     )
     throw error
   })
   signal.throwIfAborted()
   throw new ExitError(
     EXIT_CODE.outputFailed,
-    `the token could not be written to stdout, so "${stripControlChars(name)}" was released`,
+    `the token could not be written to stdout, so "${name}" was released`,
   )
 }

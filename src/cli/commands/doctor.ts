@@ -1,13 +1,12 @@
 /** `holdfast doctor`: runs the backend's diagnostics and prints the results. */
 import { styleText } from 'node:util'
 import type { Diagnostic } from '../../contract.ts'
-import { stripControlChars } from '../../util/format.ts'
 import { getErrorMessage } from '../../util/error-info.ts'
 import type { CliCommand } from '../args.ts'
 import { COMMON_OPTIONS, defineCommand } from '../args.ts'
 import { withLockClient } from '../open-client.ts'
 import { EXIT_CODE, getExitCode } from '../exit.ts'
-import { formatColumns } from '../terminal.ts'
+import { formatColumns, print } from '../terminal.ts'
 import { printResult } from '../output.ts'
 
 /** The table wraps here even on a wider terminal, because longer lines are hard to read. */
@@ -20,25 +19,22 @@ export const doctor: CliCommand = defineCommand({
   ],
   options: COMMON_OPTIONS,
   examples: [{ text: 'check a Redis server', line: 'holdfast doctor --url redis://127.0.0.1' }],
-  async execute({ values: { url } }) {
+  async execute({ values: { url, json } }) {
     const { backendKind, diagnostics } = await withLockClient(url, async (locks) => ({
       backendKind: locks.admin.backendKind,
       diagnostics: await locks.admin.diagnose().catch(toOutageDiagnosticsOrThrow),
     }))
-    const rows = diagnostics.map(({ severity, check, message }) => {
-      return [
-        severity === 'error' ? 'ERROR' : severity,
-        stripControlChars(check),
-        stripControlChars(message),
-      ]
-    })
+    const rows = diagnostics.map(({ severity, check, message }) => [
+      severity === 'error' ? 'ERROR' : severity,
+      check,
+      message,
+    ])
     const width = Math.min(process.stdout.columns || MAX_TABLE_WIDTH, MAX_TABLE_WIDTH)
     const failure = diagnostics.find(({ severity }) => severity === 'error')
     const hasWarnings = diagnostics.some(({ severity }) => severity === 'warning')
-    printResult(
-      `${formatColumns(rows, '', width)}\n${backendKind}: ${formatVerdict(failure, hasWarnings)}\n`,
-      { backendKind, ok: !failure, diagnostics },
-    )
+    printResult(formatColumns(rows, '', width), { backendKind, ok: !failure, diagnostics })
+    // `printResult` would escape the color.
+    if (!json) print(1, `\n${backendKind}: ${formatVerdict(failure, hasWarnings)}\n`)
     return { code: failure ? getFailureExitCode(failure) : 0 }
   },
 })

@@ -13,7 +13,7 @@ import type { JobAttempt, JobStatus } from '../../jobs/types.ts'
 import { MAX_TIMER_MS } from '../../runtime/runtime.ts'
 import { onAbort } from '../../util/abort.ts'
 import { getErrorCode, getErrorMessage } from '../../util/error-info.ts'
-import { formatDuration, stripControlChars } from '../../util/format.ts'
+import { formatDuration } from '../../util/format.ts'
 import { withoutRetries } from '../../admin/admin.ts'
 import type { CliCommand } from '../args.ts'
 import { COMMON_OPTIONS, DURATION_HELP, defineCommand } from '../args.ts'
@@ -22,7 +22,7 @@ import { EXIT_CODE, getExitCode, usageError } from '../exit.ts'
 import { formatInstant, formatPlanned, suggestJobCommand, toJobJson } from '../format-job.ts'
 import { withLockClient } from '../open-client.ts'
 import { logInfo, printResult } from '../output.ts'
-import { checkNameIsNotToken } from '../token.ts'
+import { checkUnknownName } from '../misplaced-url.ts'
 
 /** A replica on a server without notifications polls every 15 s. */
 const DEFAULT_TRIGGER_WAIT_MS = 20_000
@@ -126,9 +126,7 @@ export const jobTrigger: CliCommand = defineCommand({
         for await (progress of followTrigger(scope, name, trigger, signal))
           if (progress.stage !== 'pending' && (progress.stage !== 'started' || !follow)) break
       } catch (error) {
-        logInfo(
-          `the trigger is stored, but cannot be followed: ${stripControlChars(getErrorMessage(error))}`,
-        )
+        logInfo(`the trigger is stored, but cannot be followed: ${getErrorMessage(error)}`)
         unfinishedCode = getExitCode(error)
       }
       clearTimeout(notice)
@@ -176,10 +174,10 @@ async function operate<R extends Report>(
     code = 0,
     ...fields
   } = await withLockClient(url, perform).catch((error: unknown) => {
-    if (getErrorCode(error) === 'JOB_NOT_FOUND') checkNameIsNotToken(name)
+    if (getErrorCode(error) === 'JOB_NOT_FOUND') checkUnknownName(name)
     throw error
   })
-  printResult(`${stripControlChars(name)} ${text}\n`, {
+  printResult(`${name} ${text}\n`, {
     name,
     ...(job && toJobJson(assessJob(job))),
     ...fields,
@@ -202,7 +200,7 @@ function describeCurrentRun(job: JobStatus | undefined, verb: string): string {
 function nameFlag(error: unknown): never {
   const message = getErrorMessage(error)
   if (!message.startsWith('scheduledAt ')) throw error
-  throw usageError(stripControlChars(message).replace('scheduledAt', '--scheduled-at'))
+  throw usageError(message.replace('scheduledAt', '--scheduled-at'))
 }
 
 interface TriggerReport extends Report {

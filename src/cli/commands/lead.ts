@@ -1,6 +1,5 @@
 /** `holdfast lead NAME -- command…`: runs a command whenever this process is the leader. */
 import { setTimeout as sleep } from 'node:timers/promises'
-import { stripControlChars } from '../../util/format.ts'
 import { getErrorCode } from '../../util/error-info.ts'
 import { WarningLimiter } from '../../util/warning-limiter.ts'
 import { realRuntime } from '../../runtime/runtime.ts'
@@ -70,7 +69,7 @@ export const lead: CliCommand = defineCommand({
         }).catch(handleError)
         if (signalHandler.terminationSignal) return status
         const cause = 'code' in status ? status.code : status.signal
-        logDebug(`"${stripControlChars(task.lockName)}": the term ended (${cause})`)
+        logDebug(`"${task.lockName}": the term ended (${cause})`)
         signalHandler.enterLockWaitPhase()
         const backoffMs = MIN_CAMPAIGN_INTERVAL_MS - (realRuntime.monotonicMs() - startedAt)
         // The sleep rejects only on a termination signal, which the next statement handles.
@@ -96,7 +95,7 @@ function logTransientErrorOrThrow({ lockName, signalHandler }: Task, error: unkn
   if (signalHandler.terminationSignal || !isTransient) throw error
   logInfo(
     isForceReleased
-      ? `an operator removed this candidate from "${stripControlChars(lockName)}"; campaigning again from the back of the queue`
+      ? `an operator removed this candidate from "${lockName}"; campaigning again from the back of the queue`
       : (error as Error).message,
   )
   return { code }

@@ -1,6 +1,12 @@
 /** `holdfast ls [PREFIX]`: prints the locks that have holders or waiters, and the jobs. */
+import { isatty } from 'node:tty'
 import { compareByName } from '../../util/compare-by-name.ts'
-import { stripControlChars, formatElapsed, formatLimits, formatPermits } from '../../util/format.ts'
+import {
+  escapeControlChars,
+  formatElapsed,
+  formatLimits,
+  formatPermits,
+} from '../../util/format.ts'
 import type { Participant } from '../../core/request/owner-info.ts'
 import { describeOwner, isDetachedOwner, isForeignOwner } from '../../core/request/owner-info.ts'
 import type { LockStatus } from '../../admin/admin.ts'
@@ -26,10 +32,10 @@ import {
   formatStatus,
   toLockJson,
 } from '../format-lock.ts'
-import { formatColumns, wrapText } from '../terminal.ts'
+import { formatColumns, formatName, wrapText } from '../terminal.ts'
 import { formatResult, logInfo, printOrThrow } from '../output.ts'
 import { describePrefixedNames } from '../prefixed-names.ts'
-import { checkNameIsNotToken } from '../token.ts'
+import { checkUnknownName } from '../misplaced-url.ts'
 
 export const ls: CliCommand = defineCommand({
   positional: '[PREFIX]',
@@ -37,6 +43,7 @@ export const ls: CliCommand = defineCommand({
   description: [
     'List each lock with its status, its holders, how long they have held it, and the number of waiters. Locks that need attention come first, with their status in capitals and an explanation below the table. With PREFIX, list only the names that start with it.',
     'Then list each job with its schedule, next attempt, last success and last failure. Jobs with a problem come first. A job is FAILING from a failed attempt until its next success, MISSED if an occurrence has had no attempt for a minute, and OVERDUE if its run has taken 90% of the time between two occurrences. It is paused after holdfast job pause.',
+    'An invisible character in a name is shown as its code point, such as ⟨200f⟩. In a pipe or a file, --quiet prints each name exactly as show, release and job accept it. Write -- before a name that starts with a dash.',
     'With --quiet, warnings still go to stderr, for example if the list may be incomplete.',
   ],
   options: {
@@ -55,7 +62,7 @@ export const ls: CliCommand = defineCommand({
       const queues = await Array.fromAsync(locks.admin.list(prefix))
       const jobs = quiet ? [] : await listJobs(locks, prefix, queues)
       const isEmpty = queues.length === 0 && jobs.length === 0
-      if (isEmpty) checkNameIsNotToken(prefix)
+      if (isEmpty) checkUnknownName(prefix)
       // The locks outside of the prefix can explain a deadlock, or a name that was not found.
       const mayReadOthers = prefix !== '' && !quiet
       const assessed = mayReadOthers
@@ -71,13 +78,12 @@ export const ls: CliCommand = defineCommand({
     })
     queues.sort((a, b) => compareStatuses(a.status, b.status) || compareByName(a, b))
     if (caveat) logInfo(caveat)
-    const subject = prefix ? `no lock with the prefix "${stripControlChars(prefix)}"` : 'nothing'
+    const subject = prefix ? `no lock with the prefix "${prefix}"` : 'nothing'
     const finding = caveat ? `holdfast's clients hold ${subject}` : `${subject} is held`
     const emptyMessage = `${[finding, prefixHint].filter(Boolean).join('. ')}\n`
     const sections = [queues.length > 0 ? formatLockTable(queues) : emptyMessage]
     if (jobs.length > 0) sections.push(formatJobTable(jobs))
-    if (quiet)
-      printOrThrow([...new Set(queues.map(({ name }) => `${stripControlChars(name)}\n`))].join(''))
+    if (quiet) printOrThrow([...new Set(queues.map(formatNameLine))].join(''))
     else
       printOrThrow(
         formatResult(sections.join('\n'), [...queues.map(toLockJson), ...jobs.map(toJobJson)]),
@@ -85,6 +91,14 @@ export const ls: CliCommand = defineCommand({
     return { code: 0 }
   },
 })
+
+/**
+ * Formats a line of `--quiet`. A script passes it to another command, so only a terminal gets
+ * escapes. Another library's key can also have a control character, which no command accepts.
+ */
+function formatNameLine({ name }: LockStatus): string {
+  return `${isatty(1) || /\p{Cc}/u.test(name) ? escapeControlChars(name) : name}\n`
+}
 
 /** Returns the jobs, ordered by name. */
 async function listJobs(
@@ -98,7 +112,7 @@ async function listJobs(
   } catch (error) {
     // One unreadable lock fails the listing of jobs, and the table of locks shows which one.
     if (queues.every((queue) => queue.error === undefined)) throw error
-    logInfo(`some jobs are not listed: ${stripControlChars(getErrorMessage(error))}`)
+    logInfo(`some jobs are not listed: ${getErrorMessage(error)}`)
   }
   return jobs.sort(compareByName)
 }
@@ -112,7 +126,7 @@ export function formatLockTable(queues: readonly AssessedLock[]): string {
     '',
     ...wrapText(`${formatStatus(status)}: ${STATUSES[status].explanation}`, EXPLANATION_WIDTH),
     ...[...affected.flatMap(describeCauses), ...describeReleaseSteps(affected)].map(
-      (line) => `  ${line}`,
+      (line) => `  ${escapeControlChars(line)}`,
     ),
   ])
   return [table, ...notes.map((line) => `${line}\n`)].join('')
@@ -121,8 +135,7 @@ export function formatLockTable(queues: readonly AssessedLock[]): string {
 /** Returns the facts about a lock's problems that the table has no column for. */
 function describeCauses(queue: AssessedLock): string[] {
   if (queue.status === 'deadlock') return describeDeadlock(queue)
-  if (queue.status === 'failing')
-    return [`"${stripControlChars(queue.name)}": ${describeLastFailure(queue)}`]
+  if (queue.status === 'failing') return [`"${queue.name}": ${describeLastFailure(queue)}`]
   return [
     ...describeUnresponsiveHolders(queue),
     ...describeOverdueRuns(queue),
@@ -138,16 +151,14 @@ function describeOverdueRuns(queue: LockStatus): string[] {
 }
 
 function describeMixedLimits({ name, limits }: LockStatus): string[] {
-  return limits.length > 1
-    ? [`"${stripControlChars(name)}" is in use with ${formatLimits(limits)}`]
-    : []
+  return limits.length > 1 ? [`"${name}" is in use with ${formatLimits(limits)}`] : []
 }
 
 function createRows(queue: AssessedLock): string[][] {
   const { holders, waiterCount, mayHaveMoreWaiters, error } = queue
-  const name = stripControlChars(queue.name)
+  const name = formatName(queue.name)
   const status = formatStatus(queue.status)
-  if (error !== undefined) return [[name, status, `cannot be read: ${stripControlChars(error)}`]]
+  if (error !== undefined) return [[name, status, `cannot be read: ${error}`]]
   const waitersCell = waiterCount > 0 ? `${waiterCount}${mayHaveMoreWaiters ? '+' : ''}` : ''
   if (holders.length === 0) return [[name, status, '', '', waitersCell, '']]
   return holders.map((holder, index) => {

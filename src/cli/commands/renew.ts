@@ -1,9 +1,10 @@
 /** `holdfast renew NAME`: extends a detached lease. */
 import { LeaseLostError } from '../../errors.ts'
-import { formatDuration, stripControlChars } from '../../util/format.ts'
+import { formatDuration } from '../../util/format.ts'
 import type { CliCommand } from '../args.ts'
 import { COMMON_OPTIONS, DURATION_HELP, defineCommand } from '../args.ts'
 import { usageError } from '../exit.ts'
+import { checkNameHasNoPassword } from '../misplaced-url.ts'
 import { withLockClient } from '../open-client.ts'
 import { printResult } from '../output.ts'
 import { TOKEN_OPTION, checkNameIsNotToken, readToken, tokenRejectedError } from '../token.ts'
@@ -40,12 +41,13 @@ export const renew: CliCommand = defineCommand({
         locks.renew(name, token, `${ttl}ms`),
       )
       printResult(
-        `${stripControlChars(name)} is held for at least ${formatDuration(ttl)}, fencing token ${fencingToken}\n`,
+        `${name} is held for at least ${formatDuration(ttl)}, fencing token ${fencingToken}\n`,
         { name, prefix, fencingToken: String(fencingToken), expiresAt },
       )
       return { code: 0 }
     } catch (error) {
       if (!(error instanceof LeaseLostError)) throw error
+      checkNameHasNoPassword(name)
       throw tokenRejectedError(name, error.reason === 'force-released')
     }
   },

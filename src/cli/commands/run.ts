@@ -1,10 +1,13 @@
 /** `holdfast run NAME -- command…`: holds a lock while a command runs. */
+import { statSync } from 'node:fs'
+import { isAbsolute } from 'node:path'
 import type { Lease } from '../../core/lease/lease.ts'
 import { isLockBusyError } from '../../util/error-info.ts'
 import type { CliCommand } from '../args.ts'
 import { COMMON_OPTIONS, DURATION_HELP, defineCommand } from '../args.ts'
 import { closeClient } from '../open-client.ts'
 import { usageError } from '../exit.ts'
+import { logInfo } from '../output.ts'
 import { parseSchedule, runJob } from '../run-job.ts'
 import { runUnderLock } from '../supervisor/run-command.ts'
 import {
@@ -85,6 +88,10 @@ export const run: CliCommand = defineCommand({
     if (modeFlags.length > 1)
       throw usageError(`${modeFlags.join(' and ')} are mutually exclusive; use only one`)
 
+    if (isPathOfFile(args.positional))
+      logInfo(
+        `"${args.positional}" is only a name: holdfast does not lock that file, so programs that use flock on it are not excluded. Move all of them to holdfast, with a name that is not a path`,
+      )
     // A non-blocking attempt prints no progress messages, even if it is slow.
     const isQuiet = policy.isQuiet || (isJob ? !waitMs : waitMs === 0)
     const task = { ...(await createTaskAndOpenClient(url, args)), isQuiet }
@@ -116,3 +123,13 @@ export const run: CliCommand = defineCommand({
     }
   },
 })
+
+/** Whether a name is probably the lock file of a command line that was written for flock(1). */
+function isPathOfFile(name: string): boolean {
+  try {
+    return isAbsolute(name) && statSync(name).isFile()
+  } catch {
+    // Any name is valid, also one that is no path, or that this user may not look up.
+    return false
+  }
+}

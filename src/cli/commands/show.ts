@@ -1,6 +1,6 @@
 /** `holdfast show NAME`: prints a lock's holders and waiters, and a job's status. */
 import { assessJob } from '../../admin/status.ts'
-import { formatPermitUsage, stripControlChars } from '../../util/format.ts'
+import { formatPermitUsage } from '../../util/format.ts'
 import type { CliCommand } from '../args.ts'
 import { COMMON_OPTIONS, defineCommand } from '../args.ts'
 import { assessSelectedLocks } from '../assess-selected-locks.ts'
@@ -9,7 +9,7 @@ import { formatJobDetails, toJobJson } from '../format-job.ts'
 import { formatAssessedLock, toLockJson } from '../format-lock.ts'
 import { formatResult, logInfo, printOrThrow } from '../output.ts'
 import { describePrefixedNames, describeUnheldName } from '../prefixed-names.ts'
-import { checkNameIsNotToken } from '../token.ts'
+import { checkUnknownName } from '../misplaced-url.ts'
 
 export const show: CliCommand = defineCommand({
   positional: 'NAME',
@@ -26,7 +26,7 @@ export const show: CliCommand = defineCommand({
         locks.admin.inspectJob(name),
       ])
       const isUnknown = queues.length === 0 && !job
-      if (isUnknown) checkNameIsNotToken(name)
+      if (isUnknown) checkUnknownName(name)
       const assessed = await assessSelectedLocks(locks, queues)
       return {
         queues: assessed,
@@ -36,9 +36,9 @@ export const show: CliCommand = defineCommand({
     })
     const sections = queues.map((queue) => {
       const usage = queue.kind === 'semaphore' ? `, ${formatPermitUsage(queue)}` : ''
-      return `${stripControlChars(name)}: ${queue.kind}${usage}\n${formatAssessedLock(queue)}`
+      return `${name}: ${queue.kind}${usage}\n${formatAssessedLock(queue)}`
     })
-    if (job) sections.push(`${stripControlChars(name)}: job\n${formatJobDetails(job)}`)
+    if (job) sections.push(`${name}: job\n${formatJobDetails(job)}`)
     const text = sections.join('\n') || `${describeUnheldName(name, prefixHint)}\n`
     if (prefixHint && json) logInfo(describeUnheldName(name, prefixHint))
     const results = queues.map(toLockJson)

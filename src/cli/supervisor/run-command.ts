@@ -5,7 +5,7 @@
 import { setTimeout as sleep } from 'node:timers/promises'
 import type { JobClaim } from '../../jobs/claim.ts'
 import type { LeaseHandle, Lease } from '../../core/lease/lease.ts'
-import { stripControlChars, formatDuration, formatElapsed } from '../../util/format.ts'
+import { formatDuration, formatElapsed } from '../../util/format.ts'
 import { getErrorCode, getErrorMessage } from '../../util/error-info.ts'
 import { selectLeaseClocks } from '../../runtime/lease-clock.ts'
 import { readMachineClockMs } from '../../runtime/runtime.ts'
@@ -90,7 +90,7 @@ export async function runUnderLock(
     if (getErrorCode(error) !== 'LEASE_LOST') throw error
     throw new ExitError(
       EXIT_CODE.unavailable,
-      `"${stripControlChars(lockName)}" was lost before the command was started`,
+      `"${lockName}" was lost before the command was started`,
     )
   } finally {
     if (lease) await signalHandler.enterCleanupAndAwait(lease.release())
@@ -109,7 +109,7 @@ async function superviseCommand(
   // `--max-hold` is a deadline for the command, not for the lease. Renewals continue during the
   // grace period, so the lock is released only after the command and its descendants are gone.
   const maxHoldAt = readMachineClockMs() + maxHoldMs
-  const maxHoldReason = `"${stripControlChars(lockName)}" was held for its --max-hold of ${maxHoldMs < 60_000 ? formatDuration(maxHoldMs) : formatElapsed(maxHoldMs)}`
+  const maxHoldReason = `"${lockName}" was held for its --max-hold of ${maxHoldMs < 60_000 ? formatDuration(maxHoldMs) : formatElapsed(maxHoldMs)}`
   /** Whether `--max-hold` ends before the lease is at risk, as of the last renewal. */
   let isMaxHoldFirst = false
   let hasSentSignal = false
@@ -130,7 +130,7 @@ async function superviseCommand(
       // Either message is only progress, because an error follows when the command has ended.
       if (isMaxHoldFirst)
         return terminateCommand(logUnlessQuiet, maxHoldReason, { type: 'lock.max_hold', killInMs })
-      const reason = `"${stripControlChars(lockName)}" was not renewed in time${renewErrorSuffix}, and its lease expires in ${formatDuration(killInMs)}`
+      const reason = `"${lockName}" was not renewed in time${renewErrorSuffix}, and its lease expires in ${formatDuration(killInMs)}`
       terminateCommand(logUnlessQuiet, reason, { type: 'lock.at_risk', killInMs })
     },
     kill: () => void child.tree.kill(),
@@ -158,7 +158,7 @@ async function superviseCommand(
       // Renewals pause while this process is stopped, so the watchdog enforces the deadline.
       child.forwardSignal(received, wasBroadcast)
       logInfo(
-        `stopping; "${stripControlChars(lockName)}" is held for ${formatElapsed(lease.remainingMs)} more, then the command is terminated`,
+        `stopping; "${lockName}" is held for ${formatElapsed(lease.remainingMs)} more, then the command is terminated`,
       )
       // A stopped process cannot write in the background, so give the message a moment.
       isStopPending = true
@@ -181,12 +181,12 @@ async function superviseCommand(
 
   const stopWatchingFailures = subscribe('holdfast:suspended', (event) => {
     if (event.fencingToken === lease.fencingToken && event.lockName === lockName)
-      renewErrorSuffix = ` (${stripControlChars(getErrorMessage(event.error))})`
+      renewErrorSuffix = ` (${getErrorMessage(event.error)})`
   })
   const stopWatchingRenewals = subscribe('holdfast:renew', (event) => {
     if (event.fencingToken !== lease.fencingToken || event.lockName !== lockName) return
     renewErrorSuffix = ''
-    logDebug(`renewed "${stripControlChars(lockName)}"`, {
+    logDebug(`renewed "${lockName}"`, {
       type: 'lock.renewed',
       ...eventFields,
       ttlMs: event.remainingMs,
@@ -204,7 +204,7 @@ async function superviseCommand(
       killTimer.schedule()
     }),
     lease.on('release-requested', (by = 'another client') =>
-      terminateCommand(logInfo, `${by} requested the release of "${stripControlChars(lockName)}"`, {
+      terminateCommand(logInfo, `${by} requested the release of "${lockName}"`, {
         type: 'lock.release_requested',
         by,
       }),
@@ -231,7 +231,7 @@ async function superviseCommand(
       if (claim) logJobFailure(claim, status, 'it was terminated', logUnlessQuiet)
       const reason = isMaxHoldFirst
         ? maxHoldReason
-        : `the lease on "${stripControlChars(lockName)}" was not renewed in time`
+        : `the lease on "${lockName}" was not renewed in time`
       const message = `${getLeaseLossMessage(lease) ?? reason}; the command was terminated`
       await recordFailure(task, claim, isMaxHoldFirst && !lease.loss ? 'MAX_HOLD' : 'LEASE_LOST')
       throw new ExitError(EXIT_CODE.leaseLost, message)
@@ -241,7 +241,7 @@ async function superviseCommand(
     const outcome = await signalHandler.enterCleanupAndAwait(lease.release())
     const lateLoss = claim?.describeLateLoss()
     if (lateLoss) {
-      logInfo(stripControlChars(lateLoss))
+      logInfo(lateLoss)
       return finalStatus
     }
     // Check for a lost lease again, because the reply to the release may be the first sign of it. A
@@ -253,8 +253,8 @@ async function superviseCommand(
       ? 'the lock is freed when this process exits'
       : 'if the server stays unavailable, the lock is freed when its lease expires'
     if (outcome && outcome !== 'released')
-      logInfo(`"${stripControlChars(lockName)}" is not released yet; ${consequence}`, event)
-    else if (outcome) logDebug(`released "${stripControlChars(lockName)}"`, event)
+      logInfo(`"${lockName}" is not released yet; ${consequence}`, event)
+    else if (outcome) logDebug(`released "${lockName}"`, event)
     return finalStatus
   } finally {
     stopWatchingFailures()
@@ -301,7 +301,7 @@ async function finishJob(
     if (readMachineClockMs() < noticeAt) return
     noticeAt = Infinity
     const message = `"${lockName}" has succeeded; waiting to record the run, for up to ${formatElapsed(claim.lease.remainingMs)} (${reason})`
-    logUnlessQuiet(stripControlChars(message))
+    logUnlessQuiet(message)
   }
   const recording = claim.recordSuccess(end, reportWait).then(
     (problem) => ({ problem }),
@@ -313,9 +313,9 @@ async function finishJob(
     problem: `"${lockName}" has succeeded, but holdfast was terminated before the server confirmed its record. It may run again for this occurrence.`,
   }
   const eventFields = toJobEventFields(claim)
-  if (problem) logInfo(stripControlChars(problem), { type: 'job.unconfirmed', ...eventFields })
+  if (problem) logInfo(problem, { type: 'job.unconfirmed', ...eventFields })
   else
-    logDebug(`recorded the success of "${stripControlChars(lockName)}"`, {
+    logDebug(`recorded the success of "${lockName}"`, {
       type: 'job.succeeded',
       ...eventFields,
     })
@@ -343,7 +343,7 @@ function logJobFailure(
   cause: string,
   log: typeof logInfo = logInfo,
 ): void {
-  const name = stripControlChars(claim.lease.name)
+  const name = claim.lease.name
   // A triggered run may repeat an occurrence that is done, or belong to a paused job.
   const message = claim.isTriggered
     ? `the triggered run of "${name}" has failed (${cause})`
@@ -360,10 +360,7 @@ function toJobEventFields({ lease, scheduledAt, attempt }: JobClaim): object {
 }
 
 function lostBeforeEndError(name: string): ExitError {
-  return new ExitError(
-    EXIT_CODE.leaseLost,
-    `"${stripControlChars(name)}" was lost before the command ended`,
-  )
+  return new ExitError(EXIT_CODE.leaseLost, `"${name}" was lost before the command ended`)
 }
 
 /**
@@ -377,9 +374,9 @@ async function waitForDescendants({ tree }: ChildCommand, name: string): Promise
     const first = all.find(({ parentPid }) => !all.some(({ pid }) => pid === parentPid))
     if (!first) return
     const others = all.filter((each) => each !== first)
-    const summary = `${stripControlChars(first.name)} (pid ${first.pid})${others.length > 0 ? ` and ${others.length} more` : ''}`
+    const summary = `${first.name} (pid ${first.pid})${others.length > 0 ? ` and ${others.length} more` : ''}`
     logInfo(
-      `the command exited, but left ${summary} running. "${stripControlChars(name)}" stays held while descendants run. ` +
+      `the command exited, but left ${summary} running. "${name}" stays held while descendants run. ` +
         'Press Ctrl-C to terminate them, or use --no-wait-children to let them run without the lock',
     )
   }, DESCENDANT_NOTICE_DELAY_MS)
@@ -393,5 +390,5 @@ async function waitForTreeExit({ tree }: ChildCommand): Promise<void> {
 
 /** Returns why the lease was lost, or `undefined` if it was not. */
 function getLeaseLossMessage({ loss }: LeaseHandle): string | undefined {
-  return loss && stripControlChars(loss.message).replace(/\.$/, '')
+  return loss && loss.message.replace(/\.$/, '')
 }

@@ -3,6 +3,7 @@ import { spawn } from 'node:child_process'
 import { IS_WINDOWS } from '../../backends/shared/platform.ts'
 import type { ParsedArgs } from '../args.ts'
 import { usageError } from '../exit.ts'
+import { checkNameHasNoPassword } from '../misplaced-url.ts'
 import type { CliClient } from '../open-client.ts'
 import { COMMAND_TTL_MS, openClient } from '../open-client.ts'
 import { listInheritedFds } from './processes.ts'
@@ -62,6 +63,7 @@ export async function createTaskAndOpenClient(
   { values, positional, childCommand }: ParsedArgs<typeof TASK_OPTIONS>,
 ): Promise<Task> {
   const { ttl, signal = 'SIGTERM', label, quiet, 'max-hold': maxHoldMs = Infinity } = values
+  checkNameHasNoPassword(positional)
   if (maxHoldMs === 0)
     throw usageError('--max-hold is 0; use a longer time, or omit it for no limit')
   return {
