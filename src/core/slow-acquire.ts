@@ -11,7 +11,7 @@ import { channels, emit } from './lease/events.ts'
 import type { Participant } from './request/owner-info.ts'
 import { countWaiters, toParticipant } from './inspect.ts'
 import type { Client } from './client.ts'
-import { stripControlChars, formatOrdinal, formatElapsed } from '../util/format.ts'
+import { escapeControlChars, formatOrdinal, formatElapsed } from '../util/format.ts'
 import type { Acquisition } from './wait/acquisition.ts'
 import {
   PARENT_PROCESS_LOCK,
@@ -127,7 +127,7 @@ function describeServerDelay({ backend }: Client, wait: Acquisition): string | u
 
 /** Describes the wait. Returns `undefined` if the lock was granted and the reply is in flight. */
 async function fetchWaitReport(client: Client, wait: Acquisition): Promise<WaitReport | undefined> {
-  const heading = `waiting for ${stripControlChars(wait.options.name)}`
+  const heading = `waiting for ${escapeControlChars(wait.options.name)}`
   const delay = describeServerDelay(client, wait)
   if (delay !== undefined)
     return { message: `${heading}, ${formatElapsed(wait.waitedMs)}: ${delay}`, holders: [] }

@@ -3,7 +3,7 @@ import { listQueues } from '../core/inspect.ts'
 import { ArgumentRangeError, ArgumentTypeError, HoldfastError } from '../errors.ts'
 import { describeValue, didYouMean } from '../util/format.ts'
 import { DAY_MS } from '../util/time-units.ts'
-import { checkName, checkOptionNames, checkOptionalString, isDate } from '../util/validate.ts'
+import { checkFullName, checkOptionNames, checkOptionalString, isDate } from '../util/validate.ts'
 import { registerTasks } from '../primitives/background-task.ts'
 import type { LockClientDependencies } from '../primitives/lockable.ts'
 import type { Calendar, Period } from './cron.ts'
@@ -190,7 +190,7 @@ async function readJob(
   name: string,
   options: JobOperationOptions,
 ): Promise<ReadJob> {
-  checkName(name)
+  checkFullName(name)
   await registerTasks(scope.client, `job:${name}`)
   const log = new JobLog(scope, name)
   return { ...(await log.readConsistently()), scope, name, log, options }

@@ -4,7 +4,7 @@ import { formatQueueName } from '../core/request/options.ts'
 import type { Participant } from '../core/request/owner-info.ts'
 import { toSafeString } from '../core/request/owner-info.ts'
 import type { RetryLimit } from '../core/transport/retrier.ts'
-import { checkName } from '../util/validate.ts'
+import { checkFullName } from '../util/validate.ts'
 import { registerTasks } from '../primitives/background-task.ts'
 import type { LockClientDependencies } from '../primitives/lockable.ts'
 import { isInterval } from './cron.ts'
@@ -31,7 +31,7 @@ export async function inspectJob(
   scope: LockClientDependencies,
   name: string,
 ): Promise<JobStatus | undefined> {
-  checkName(name)
+  checkFullName(name)
   await registerTasks(scope.client, `job:${name}`)
   const log = new JobLog(scope, name)
   return readStatus(scope, name, log, await log.readForMonitoring())

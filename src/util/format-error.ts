@@ -43,7 +43,7 @@ function readMessage(error: unknown): string {
 }
 
 /** Turns an application's text into one short line, without passwords and tokens. */
-function toLogLine(text: string, maxLength: number = MAX_MESSAGE_LENGTH): string {
+export function toLogLine(text: string, maxLength: number = MAX_MESSAGE_LENGTH): string {
   // The cut comes first, because some patterns are quadratic. It may split a secret, so the start of
   // a token is dropped, and the patterns for passwords also match up to the end.
   const head =

@@ -62,13 +62,17 @@ export function checkOneOf(value: unknown, choices: readonly unknown[], noun: st
 }
 
 /** Throws unless `name` is a valid lock name. */
-export function checkName(name: unknown, argumentName = 'a name'): asserts name is string {
+export function checkName(
+  name: unknown,
+  argumentName = 'a name',
+  maxBytes: number = MAX_NAME_BYTES,
+): asserts name is string {
   checkType(name, 'string', argumentName, "a string, such as 'orders:42'")
   if (name === '')
     throw new ArgumentTypeError(`${argumentName} is empty; use at least one character`)
-  if (name.length > MAX_NAME_BYTES / 3 && Buffer.byteLength(name) > MAX_NAME_BYTES)
+  if (name.length > maxBytes / 3 && Buffer.byteLength(name) > maxBytes)
     throw new ArgumentRangeError(
-      `${argumentName} has ${Buffer.byteLength(name)} bytes; the limit is ${MAX_NAME_BYTES} bytes of UTF-8`,
+      `${argumentName} has ${Buffer.byteLength(name)} bytes; the limit is ${maxBytes} bytes of UTF-8`,
     )
   if (STRINGIFIED_OBJECT.test(name))
     throw new ArgumentTypeError(
@@ -83,6 +87,11 @@ export function checkName(name: unknown, argumentName = 'a name'): asserts name 
     throw new ArgumentTypeError(
       `${argumentName} contains a control character, such as a newline; remove it`,
     )
+}
+
+/** Checks the name of an existing lock or job, which may include the prefix of another client. */
+export function checkFullName(name: unknown): asserts name is string {
+  checkName(name, 'a name', 2 * MAX_NAME_BYTES)
 }
 
 /** Throws unless `prefix` is empty, or could be the start of a name. */

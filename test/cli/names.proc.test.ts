@@ -28,7 +28,7 @@ async function holdLocks(names: readonly string[], prefix = ''): Promise<CliSand
 
 test.for([
   ['', [EMOJI, REORDERED, ' a b ', '-json', '--help', SECRET_URL]],
-  [`${PERSIAN}:`, ['a', PERSIAN]],
+  [`${PERSIAN}:`, ['a', PERSIAN, 'n'.repeat(512)]],
 ] as const)('show and release accept what ls -q prints, with the prefix %j', async (row) => {
   const [prefix, names] = row
   const sandbox = await holdLocks(names, prefix)
@@ -120,4 +120,16 @@ test('run says that it does not lock a file whose absolute path is the name', as
   })
   for (const name of [sandbox.dir, sandbox.path('missing'), `${file}/a`, 'package.json'])
     expect(await runCli(sandbox, 'run', name, '--', 'true')).toMatchObject({ code: 0, stderr: '' })
+})
+
+test('the stored message of a failure is one line without a password', async () => {
+  const sandbox = new CliSandbox()
+  const job = closeAfterTest(connect(sandbox.url)).job(
+    'sync',
+    { cron: '@daily', storeErrorMessage: true },
+    () => Promise.reject(new Error('no postgres://app:QJXZ@db\nnext')),
+  )
+  await expect(job.run()).rejects.toThrow('QJXZ')
+  const { stdout } = await runCli(sandbox, 'show', 'sync')
+  expect(stdout).toContain('Error: no postgres://app:…@db next\n')
 })

@@ -3,7 +3,7 @@
  * leak detection. Renewals drive it, so a short hold never runs this code.
  */
 import type { Clocks } from '../../runtime/runtime.ts'
-import { formatElapsed, stripControlChars } from '../../util/format.ts'
+import { formatElapsed, escapeControlChars } from '../../util/format.ts'
 import type { Log } from '../../util/log.ts'
 import { WarningLimiter } from '../../util/warning-limiter.ts'
 import type { ResolvedOptions } from '../request/options.ts'
@@ -41,7 +41,7 @@ export class LongHoldReporter {
     const cause = fn
       ? `its function ${fn.name || '<anonymous>'} has not returned`
       : 'release() has not been called since acquire()'
-    const message = stripControlChars(
+    const message = escapeControlChars(
       `${lock} has been held for ${formatElapsed(heldMs)}: ${cause}. ` +
         'Set maxHold to limit the hold, or to Infinity if it is intended. ' +
         'Similar holds are not logged for an hour.' +

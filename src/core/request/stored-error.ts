@@ -1,3 +1,4 @@
+import { toLogLine } from '../../util/format-error.ts'
 import { toSafeString } from './owner-info.ts'
 
 /** The length up to which the name, the code and the message of an error are stored. */
@@ -13,6 +14,11 @@ export function toStoredError(
     fields.name,
     fields.code,
     includesMessage && (fields.message ?? thrown),
-  ].map((value) => toSafeString(value).slice(0, MAX_ERROR_FIELD_LENGTH))
+  ].map((value) =>
+    toSafeString(typeof value === 'string' ? toLogLine(value) : value).slice(
+      0,
+      MAX_ERROR_FIELD_LENGTH,
+    ),
+  )
   return { name: name || 'Error', ...(code && { code }), ...(message && { message }) }
 }
