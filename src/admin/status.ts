@@ -12,7 +12,7 @@ import {
 import { findWaitCause } from '../core/wait/wait-cause.ts'
 import { describeJobFailure, findJobRun } from '../jobs/status.ts'
 import type { JobStatus } from '../jobs/types.ts'
-import { formatElapsed, stripControlChars } from '../util/format.ts'
+import { formatElapsed, escapeControlChars } from '../util/format.ts'
 import type { LockStatus } from './admin.ts'
 import { canReceiveReleaseRequest } from './release-command.ts'
 import type { Status } from './statuses.ts'
@@ -98,7 +98,7 @@ export function mayHang(lock: AssessedLock, holder: Participant): boolean {
 export function describeLastFailure({ lastFailure }: LockStatus): string {
   if (!lastFailure) return ''
   const { ageMs, owner } = lastFailure
-  return stripControlChars(
+  return escapeControlChars(
     `${describeJobFailure(lastFailure)}, ${formatElapsed(ageMs)} ago in ${String(owner)}`,
   )
 }

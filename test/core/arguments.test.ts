@@ -67,14 +67,22 @@ const INVALID_NAMES: [description: string, name: unknown, message: string][] = [
   ['a C1 control', 'a\x85', 'control character'],
   ['half of a surrogate pair', 'a\ud83d', 'surrogate'],
   ['the other half', '\udd12a', 'surrogate'],
-  ['513 bytes', 'x'.repeat(513), 'a name has 513 bytes; the limit is 512'],
-  ['171 characters of 3 bytes', '漢'.repeat(171), 'a name has 513 bytes; the limit is 512'],
 ]
+
+/** A lookup also takes the full name of another client's lock, which includes its prefix. */
+function listLongNames(callName: string): typeof INVALID_NAMES {
+  const limit = /inspect|forceRelease/.test(callName) ? 1024 : 512
+  return ['x'.repeat(limit + 1), '漢'.repeat(Math.floor(limit / 3) + 1)].map((name) => [
+    `${name.length} characters`,
+    name,
+    `a name has ${Buffer.byteLength(name)} bytes; the limit is ${limit}`,
+  ])
+}
 
 test.each(CALLS)('%s rejects an invalid name, with the reason', async (callName, call) => {
   const { locks } = createWorld()
   const options = callName === 'job' ? { cron: '@hourly' } : {}
-  for (const [description, name, message] of INVALID_NAMES) {
+  for (const [description, name, message] of [...INVALID_NAMES, ...listLongNames(callName)]) {
     const result = (async () => call(locks, name as never, options as never))()
     await expect(result, description).rejects.toThrow(message)
     await expect(result, description).rejects.toMatchObject({ code: 'INVALID_ARGUMENT' })

@@ -14,11 +14,8 @@ export function toStoredError(
     fields.name,
     fields.code,
     includesMessage && (fields.message ?? thrown),
-  ].map((value) =>
-    toSafeString(typeof value === 'string' ? toLogLine(value) : value).slice(
-      0,
-      MAX_ERROR_FIELD_LENGTH,
-    ),
-  )
+  ]
+    .map((value) => (typeof value === 'string' ? toLogLine(value) : value))
+    .map((value) => toSafeString(value).slice(0, MAX_ERROR_FIELD_LENGTH))
   return { name: name || 'Error', ...(code && { code }), ...(message && { message }) }
 }

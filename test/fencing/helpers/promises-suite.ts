@@ -189,11 +189,11 @@ export function describePromises(
         await db.admin.query(sql.dropSql)
         const { guard } = await open(getUrl({ user: 'limited' }))
         const error = await guard.transaction(holder(1n), write).catch((thrown: Error) => thrown)
-        expect(error).toMatchObject({
-          code: 'PERMISSION_DENIED',
-          message: expect.stringContaining(sqlGuard(dialect).schema),
-        })
-        for (const statement of [guard.schema, ...sql.grantSql]) await db.admin.query(statement)
+        expect(error).toMatchObject({ code: 'PERMISSION_DENIED' })
+        // A message indents its further lines.
+        const quotedSql = (error as Error).message.replace(/^.*\n */, '')
+        expect(quotedSql.split(/\n */)).toEqual(sqlGuard(dialect).schema.split(/\n */))
+        for (const statement of [quotedSql, ...sql.grantSql]) await db.admin.query(statement)
         await guard.transaction(holder(1n), write)
         expect(await readWrites()).toEqual([1])
       },

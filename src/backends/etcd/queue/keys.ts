@@ -6,7 +6,7 @@
 import type { LockRequest } from '../../../contract.ts'
 import { MAX_CAPACITY } from '../../../contract.ts'
 import { BackendError } from '../../../errors.ts'
-import { stripControlChars } from '../../../util/format.ts'
+import { escapeControlChars } from '../../../util/format.ts'
 import type { KeyRange } from '../grpc/rpc.ts'
 import type { KeyPrefixes, KeySpace } from '../key-space.ts'
 import { resolveKeySpace } from '../key-space.ts'
@@ -114,7 +114,7 @@ export class KeyLayout {
     if (character === undefined) return
     throw new BackendError(
       'INVALID_CONFIG',
-      `etcd: the name "${stripControlChars(name.slice(namePrefix.length))}" contains "${character}", which ${parameter} does not allow, because holdfast and other etcd clients might not exclude each other. In all clients, use another character, such as ":", or move a common path into ${parameter}`,
+      `etcd: the name "${escapeControlChars(name.slice(namePrefix.length))}" contains "${character}", which ${parameter} does not allow, because holdfast and other etcd clients might not exclude each other. In all clients, use another character, such as ":", or move a common path into ${parameter}`,
     )
   }
 
@@ -127,7 +127,7 @@ export class KeyLayout {
   checkIsNotKeyPath(name: string): void {
     const { parameter, namePrefix, keyPrefix } = this.#getNamespace(name)
     if (!parameter || !keyPrefix.includes('/') || !name.startsWith(namePrefix + keyPrefix)) return
-    const path = stripControlChars(name.slice(namePrefix.length))
+    const path = escapeControlChars(name.slice(namePrefix.length))
     throw new BackendError(
       'INVALID_CONFIG',
       `etcd: the name "${path}" starts with ${parameter}, which holdfast adds itself; use "${path.slice(keyPrefix.length)}"`,

@@ -7,7 +7,7 @@ import type { RequestSnapshot, NotFoundResult, QueueSnapshot } from '../../../co
 import { MAX_CAPACITY, TOMBSTONE_TTL_MS } from '../../../contract.ts'
 import { BackendError } from '../../../errors.ts'
 import { nextTick } from '../../../runtime/next-tick.ts'
-import { MAX_LABEL_LENGTH, stripControlChars } from '../../../util/format.ts'
+import { MAX_LABEL_LENGTH, escapeControlChars } from '../../../util/format.ts'
 import type { EtcdClient } from '../grpc/client.ts'
 import type { Condition } from './conditions.ts'
 import { isAbsent, isOwnedBy, isUnchanged, stillExists } from './conditions.ts'
@@ -504,6 +504,6 @@ function createForeignKeyError({ key, lease }: StoredRequest): BackendError {
       : `Stop the program that owns it. If that is dead, run: etcdctl lease revoke ${lease.toString(16)}`
   return new BackendError(
     'PERMISSION_DENIED',
-    `etcd: the key ${stripControlChars(key.toString('utf8', 0, MAX_LABEL_LENGTH))} belongs to another etcd client, so holdfast does not remove it. ${advice}`,
+    `etcd: the key ${escapeControlChars(key.toString('utf8', 0, MAX_LABEL_LENGTH))} belongs to another etcd client, so holdfast does not remove it. ${advice}`,
   )
 }
