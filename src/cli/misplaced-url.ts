@@ -8,11 +8,21 @@ import { checkNameIsNotToken } from './token.ts'
 
 /** The library refuses a longer name, and does not quote it. */
 const MAX_CHECKED_LENGTH = 1024
-const SERVER_URL_PATTERN =
-  /^\W*(?:jdbc:)?(?:redis|valkey|etcd|postgres|mysql|mariadb|mongodb|kubernetes)[\w+]*:\/\//i
-const PASSWORD_PATTERN = /:\/\/[^\s/:]*:[^\s/]+@|[?&;\s]password=/i
-/** A server's password often has an unencoded `/` or space, and for Redis it needs no colon. */
-const SERVER_PASSWORD_PATTERN = /^\W*(?:redis|valkey|[^/]*\/\/[^:]*:).*@/is
+const SERVER_URL = String.raw`(?:redis|valkey|etcd|postgres|mysql|mariadb|mongodb|kubernetes)[\w+]*://`
+/** The URL may follow `jdbc:`, a quote, or the name of its variable. */
+const SERVER_URL_PATTERN = new RegExp(String.raw`^\W*(?:jdbc:|\w+=\W?)?${SERVER_URL}`, 'i')
+/** Narrow enough for names such as `user:bob@example.com` and `docker://app:1@sha256:4f`. */
+const PASSWORD_PATTERNS: readonly RegExp[] = [
+  /:\/\/[^\s/:]*:[^\s/?]+@(?:\[|[\w.-]+(?::\d+)?(?![\w:.-]))/,
+  // A server's password often has an unencoded `/` or space, and for Redis it needs no colon.
+  new RegExp(String.raw`${SERVER_URL}[^:]*:.*@|(?:redis|valkey)[\w+]*://.*@`, 'is'),
+  // ioredis, Go and others take a string without a scheme.
+  /^:.+@|:.+@(?:tcp\(|[\w.-]+:(?:6379|6380|2379|5432|3306|27017)\b)/,
+  /(?:^|[?&;,\s])(?:ssl)?password *=|[?&]auth=|;pwd=/i,
+]
+
+/** A login before a host, which may or may not have a secret. */
+const LOGIN_PATTERN = /:\/\/[^\s/:@]+@|^[^:]*:[^@]+@[\w.-]+:\d+(?:$|\/)/
 
 export const URL_ADVICE = "Pass the server's URL in --url or HOLDFAST_URL"
 
@@ -23,8 +33,7 @@ export const URL_ADVICE = "Pass the server's URL in --url or HOLDFAST_URL"
  */
 export function checkNameHasNoPassword(name: string): void {
   const start = name.slice(0, MAX_CHECKED_LENGTH)
-  const isServerUrl = SERVER_URL_PATTERN.test(start)
-  if (PASSWORD_PATTERN.test(start) || (isServerUrl && SERVER_PASSWORD_PATTERN.test(start)))
+  if (PASSWORD_PATTERNS.some((pattern) => pattern.test(start)))
     throw usageError(
       `the name looks like a URL with a password, and names are not secret. ${URL_ADVICE}, and use a name without a password`,
     )
@@ -38,7 +47,7 @@ export function checkNameHasNoPassword(name: string): void {
  */
 export function checkUnknownName(name: string): void {
   checkNameIsNotToken(name)
-  if (SERVER_URL_PATTERN.test(name))
+  if (SERVER_URL_PATTERN.test(name) || LOGIN_PATTERN.test(name))
     throw usageError(`the name looks like a URL, and no lock or job has it. ${URL_ADVICE}`)
   checkNameHasNoPassword(name)
 }

@@ -86,7 +86,7 @@ function adviseOnUnknownFlag(command: CliCommand, flag: string): string | undefi
   if (command.hasChildCommand) {
     const [, advice] =
       ADVICE_BY_FLOCK_FLAGS.find(([flags]) => flags.split(' ').includes(flag)) ?? []
-    return advice
+    return advice ?? "if it is your command's, write -- before the command"
   }
   return command.positional && 'if it is part of a name, write the name last, after --'
 }

@@ -12,7 +12,7 @@ export function redactSecrets(input: string): string {
   if (input.length > MAX_QUOTED_ARGUMENT_LENGTH) return `<${input.length} characters>`
   return escapeControlChars(
     redactTokens(input)
-      .replace(/(:\/\/|password=).*/is, '$1…')
+      .replace(/(:\/\/|(?:password|pwd|auth) *=| -a ).*/is, '$1…')
       .replace(/:.*@/s, ':…@'),
   )
 }

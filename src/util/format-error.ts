@@ -6,6 +6,9 @@ import { escapeControlChars, redactTokens } from './format.ts'
 const MAX_CAUSES = 8
 const MAX_MESSAGE_LENGTH = 2000
 const MAX_FRAMES = 100
+/** A secret and its name, as in a connection string, JSON, a printed object or an HTTP header. */
+const SECRET_SETTING_PATTERN =
+  /(password ?= ?|;pwd=|password\\?": ?|password: (?=['"])|authorization: \w+ )(?:'[^']*'?|\\?"(?:\\.|[^"])*"?|[^\s&;]+)/gi
 
 /**
  * Describes an application's error and its causes for the log, as in
@@ -52,7 +55,7 @@ export function toLogLine(text: string, maxLength: number = MAX_MESSAGE_LENGTH):
     redactTokens(head)
       .replaceAll(/(:\/\/[^\s:/]*:)\S+(?=@|…$)/g, '$1…')
       .replaceAll(/(:\/\/)[^\s:/]+(?=@|…$)/g, '$1…')
-      .replaceAll(/(password(?:=|": ?))(?:'[^']*'?|"(?:\\.|[^"])*"?|[^\s&;]+)/gi, '$1…')
+      .replaceAll(SECRET_SETTING_PATTERN, '$1…')
       .replaceAll(/[\t\n\r]+/g, ' '),
   )
 }

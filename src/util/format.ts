@@ -125,7 +125,7 @@ export function describeValue(value: unknown): string {
   if (value === null) return 'null'
   if (typeof value === 'string') {
     if (value.length > MAX_QUOTED_LENGTH) return `a string of ${value.length} characters`
-    if (/:\/\/|:.*@|password=/is.test(value)) return 'a URL'
+    if (/:\/\/|:.*@|(?:password|pwd) *=/is.test(value)) return 'a URL'
     return `'${escapeControlChars(redactTokens(value))}'`
   }
   if (typeof value === 'number' || typeof value === 'boolean' || value === undefined)

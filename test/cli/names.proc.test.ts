@@ -80,6 +80,15 @@ test.for([
   ['ls', SECRET_URL],
   ['ls', '-q', 'postgres://db/shop'],
   ['ls', '--json', 'https://app:QJXZ@example.com'],
+  ['ls', 'password = QJXZ host=db'],
+  ['ls', 'app:QJXZ@db:15432/shop'],
+  ['ls', 'https://QJXZ@example.com/feed'],
+  ['ls', 'DATABASE_URL=postgres://app:QJXZ/1@db/shop'],
+  ['run', ':QJXZ@db:16379', '--', 'true'],
+  ['run', 'app:QJXZ@tcp(db:3306)/shop', '--', 'true'],
+  ['run', 'redis://db?auth=QJXZ', '--', 'true'],
+  ['run', 'db:6380,password=QJXZ', '--', 'true'],
+  ['run', 'Server=db;Pwd=QJXZ', '--', 'true'],
   ['show', SECRET_URL],
   ['release', '--request', SECRET_URL],
   ['release', '--token', TOKEN, SECRET_URL],
@@ -95,7 +104,14 @@ test.for([
 
 test('a lock may be named after a URL without a password', async () => {
   const sandbox = await holdLocks(['a'])
-  for (const name of ['https://example.com:8443/@ann/feed', 'postgres://app@db/shop'])
+  for (const name of [
+    'https://example.com:8443/@ann/feed',
+    'https://example.com:8443?mail=ann@example.com',
+    'postgres://app@db/shop',
+    'docker://nginx:1.25@sha256:12ab',
+    'user:bob@example.com',
+    'reset-password:42',
+  ])
     expect(await runCli(sandbox, 'run', name, '--', 'true')).toMatchObject({ code: 0, stderr: '' })
   const shown = await runCli(sandbox, 'show', 'https://example.com/feed')
   expect(shown).toMatchObject({ code: 0, stdout: 'https://example.com/feed is free\n' })
