@@ -109,6 +109,7 @@ describe('a configuration that cannot be used is refused with its file and the c
     ['a directory', { 'x/file': '', a }, 'HOME/x cannot be read (EISDIR)'],
     ['bad YAML', { x: 'a: 1\nb: *SECRET', a }, 'HOME/x cannot be parsed in line 2'],
     ['UTF-16', { x: Buffer.from('\uFEFFa: SECRET', 'utf16le'), a }, 'it must be UTF-8'],
+    ['a huge file', { x: Buffer.alloc(2 ** 24 + 1), a }, 'HOME/x is too large'],
     ['a token in its place', { x: 'SECRET', a }, 'HOME/x has other content'],
     ['a manifest', { x: { apiVersion: 'v1', kind: 'Secret' }, a }, 'HOME/x has other content'],
     ['an empty file', { x: '' }, 'found no current-context in HOME/x;'],
@@ -190,6 +191,13 @@ test('a token file is read again after 10 s, and may be empty for a moment', asy
   expect((await credentials.get()).options.headers).toEqual({ Authorization: 'Bearer second' })
 })
 
+test('the extensions of other tools are ignored, even if they are cyclic', async () => {
+  const config = JSON.stringify(describeCluster('a', {}, { token: 'first', extensions: 'CYCLE' }))
+  useFiles('config', { config: config.replace('"CYCLE"', ' &a [*a]') })
+  const { options } = await new Credentials({}).get()
+  expect(options.headers).toEqual({ Authorization: 'Bearer first' })
+})
+
 test('a client keeps its context when it loads the files again', async () => {
   useFiles('x:a:b', { a: describeCluster('a'), b: describeCluster('b') })
   const credentials = new Credentials({})
@@ -237,6 +245,7 @@ describe.skipIf(!KUBECTL || KubernetesServer.isMissing())('on an API server', ()
   test.for<[string, () => object, object?]>([
     ['a token file with a final newline', () => ({ tokenFile: 'token' })],
     ['a token file beside a token', () => ({ tokenFile: 'token', token: server.adminToken })],
+    ['a missing token file beside a token', () => ({ tokenFile: 'absent', token: shop.token })],
     ['a client certificate', () => certificate],
     ['a plugin', () => ({ exec })],
     ['a plugin beside a token file', () => ({ exec, tokenFile: 'token' })],

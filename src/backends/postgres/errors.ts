@@ -187,7 +187,7 @@ export function toPostgresBackendError(
  * Adds the setting or the file that has caused a failed login, which the driver does not know.
  *
  * @param lookup - The result from the password file, if the login has needed it.
- * @param verificationAdvice - Applies if the server's certificate is rejected.
+ * @param verificationAdvice - Applies if either side rejects the other's certificate.
  */
 export function explainLoginError(
   cause: unknown,
@@ -199,7 +199,9 @@ export function explainLoginError(
   const error = toPostgresBackendError(cause)
   if (lookup && getErrorCode(cause) === '28P01')
     return new BackendError(error.code, `${error.message}; ${lookup.advice}`, { cause })
-  if (verificationAdvice && error instanceof ConnectionError)
+  const isAboutCertificate =
+    error instanceof ConnectionError || error.message.includes('client certificate')
+  if (verificationAdvice && isAboutCertificate)
     return new BackendError(error.code, `${error.message}. ${verificationAdvice}`, { cause })
   return cause
 }

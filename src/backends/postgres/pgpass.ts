@@ -6,6 +6,7 @@ import { readFileSync, statSync } from 'node:fs'
 import { getErrorMessage } from '../../util/error-info.ts'
 import { quoteForShell } from '../../util/shell.ts'
 import { IS_WINDOWS } from '../shared/platform.ts'
+import { MAX_FILE_BYTES } from '../shared/read-credential-file.ts'
 import { findDefaultPasswordFile } from './default-files.ts'
 import { readVariable } from './variables.ts'
 
@@ -23,7 +24,6 @@ export interface PasswordLookup {
   readonly advice: string
 }
 
-const MAX_FILE_BYTES = 16 * 1024 * 1024
 /** Splits a line at colons. A backslash escapes a colon or backslash within a field. */
 const FIELD_PATTERN = /(?:^|:)((?:\\.?|[^:\\])*)/g
 /** `localhost` also stands for the default socket directory, which is one of these in `psql`. */

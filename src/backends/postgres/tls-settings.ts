@@ -1,9 +1,10 @@
 /** Reads the TLS settings of a PostgreSQL URL, from the same sources as `psql`. */
 import { resolve } from 'node:path'
+import { getErrorMessage } from '../../util/error-info.ts'
 import type { QueryParameter } from '../shared/parse-url.ts'
 import { getOnlyValue } from '../shared/parse-url.ts'
 import type { CredentialKind } from '../shared/read-credential-file.ts'
-import { checkCredentialPath } from '../shared/read-credential-file.ts'
+import { checkCredentialPath, readCredentialFile } from '../shared/read-credential-file.ts'
 import type { UrlErrorFactory } from '../shared/url-error.ts'
 import { findDefaultTlsFile } from './default-files.ts'
 import { getVariableName, readVariable } from './variables.ts'
@@ -107,7 +108,9 @@ export function parseTlsSettings(
     )
   const ca = root === 'system' ? undefined : root
   const crl = getSetting('sslcrl') ?? (ca && findDefaultTlsFile('root.crl'))
-  const paths = { ca, crl, ...findClientCertificate(getSetting, invalid) }
+  const passphrase = getOnlyValue(parameters, /^sslpassword$/, invalid)
+  const { problem, ...clientPaths } = findClientCertificate(getSetting, passphrase, invalid)
+  const paths = { ca, crl, ...clientPaths }
   const tlsFiles = (['ca', 'crl', 'cert', 'key'] as const).flatMap((option) => {
     const path = paths[option]
     if (path === undefined) return []
@@ -118,19 +121,20 @@ export function parseTlsSettings(
     binding === 'require' &&
       'Here, channel_binding=require means sslmode=verify-full; add sslrootcert=ca.pem, or remove channel_binding',
     modeAdvice,
+    problem && `No client certificate was sent (${problem})`,
     defaultRoot &&
       `As in psql, the CA file is ${defaultRoot}; to use another, add sslrootcert=ca.pem, or sslrootcert=system for a public CA`,
   ]
   const verificationAdvice = advice.filter(Boolean).join('. ')
-  const passphrase = getOnlyValue(parameters, /^sslpassword$/, invalid)
   return { tlsAttempts, tlsFiles, passphrase, sslnegotiation, verificationAdvice }
 }
 
-/** Returns the paths of the client's certificate and key. */
+/** Returns the paths of the client's certificate and key, or why the default ones are not used. */
 function findClientCertificate(
   getSetting: (name: string) => string | undefined,
+  passphrase: string | undefined,
   invalid: UrlErrorFactory,
-): { readonly cert?: string; readonly key?: string | undefined } {
+): { readonly cert?: string; readonly key?: string | undefined; readonly problem?: string } {
   if (getSetting('sslcertmode') === 'disable') return {}
   const cert = getSetting('sslcert') ?? findDefaultTlsFile('postgresql.crt')
   const key = getSetting('sslkey') ?? findDefaultTlsFile('postgresql.key')
@@ -138,7 +142,16 @@ function findClientCertificate(
     // In a URL for Prisma, `sslcert` is the CA certificate.
     throw invalid('sslcert needs sslkey; for the certificate of a CA, write sslrootcert')
   // Either default file is useless without the other.
-  return cert && key ? { cert, key } : { key: getSetting('sslkey') }
+  if (!cert || !key) return { key: getSetting('sslkey') }
+  if (getSetting('sslcert') ?? getSetting('sslkey')) return { cert, key }
+  // The default files may be for another server, and `psql` would ask for the key's passphrase.
+  try {
+    readCredentialFile('postgres', 'cert', cert)
+    readCredentialFile('postgres', 'key', key, passphrase)
+    return { cert, key }
+  } catch (error) {
+    return { problem: getErrorMessage(error) }
+  }
 }
 
 /** Returns the `sslmode` that applies, and an explanation if it is stricter than in `psql`. */

@@ -4,10 +4,10 @@ import { getErrorCode } from '../../util/error-info.ts'
 import { escapeControlChars } from '../../util/format.ts'
 
 /** A system's bundle of all public CAs has about 200 kB. */
-const MAX_FILE_BYTES = 16 * 1024 * 1024
+export const MAX_FILE_BYTES: number = 16 * 1024 * 1024
 const MAX_PATH_LENGTH = 4096
-/** The start of a PEM block, also in base64 as in a kubeconfig, or of a JSON Web Token. */
-const CREDENTIAL_TEXT_PATTERN = /-----BEGIN|LS0tLS1CRUdJTi|eyJ[\w-]{20}/
+/** The start of a PEM block, of PEM or DER in base64, or of a JSON Web Token. */
+const CREDENTIAL_TEXT_PATTERN = /-----BEGIN|LS0tLS1CRUdJTi|MII[A-Za-z\d+]{20}|eyJ[\w-]{20}/
 
 interface Format {
   readonly noun: string

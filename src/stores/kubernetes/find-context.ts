@@ -1,7 +1,8 @@
 /** Finds the cluster, the user and the namespace by kubectl's rules, in client-go's `clientcmd`. */
-import { existsSync, readFileSync } from 'node:fs'
+import { existsSync, readFileSync, statSync } from 'node:fs'
 import { isIPv6 } from 'node:net'
 import { delimiter, dirname, join, resolve } from 'node:path'
+import { MAX_FILE_BYTES } from '../../backends/shared/read-credential-file.ts'
 import { configError } from './config-error.ts'
 
 const SERVICE_ACCOUNT = '/var/run/secrets/kubernetes.io/serviceaccount'
@@ -106,12 +107,14 @@ function readKubeconfig(parser: KubeconfigParser, path: string): Kubeconfig | un
     configError(`the kubeconfig cannot be loaded: ${path} ${problem}`)
   let text, documents
   try {
-    text = readFileSync(path, 'utf8')
+    // As in kubectl, a pipe and `/dev/null` are allowed.
+    text = statSync(path).size > MAX_FILE_BYTES ? undefined : readFileSync(path, 'utf8')
   } catch (error) {
     const { code } = error as NodeJS.ErrnoException
     if (code === 'ENOENT') return undefined
     throw refuse(`cannot be read (${code}); it must be a file that this user may read`)
   }
+  if (text === undefined) throw refuse('is too large; the limit is 16 MiB')
   try {
     documents = parser.loadAllYaml(text)
   } catch (error) {
@@ -140,6 +143,8 @@ function findEntry<Kind extends keyof Entries>(
       .find((each) => each['name'] === name)
     if (!item) continue
     const entry: Record<string, unknown> = Object.assign({}, item[kind])
+    // The data of other tools. With YAML's aliases, it can be cyclic or huge.
+    delete entry['extensions']
     const refuse = (problem: string): Error =>
       configError(`the ${kind} ${JSON.stringify(name)} in ${path} ${problem}`)
     // The package's parser does not merge, so a namespace could get lost.

@@ -1,4 +1,5 @@
 /** The only use of `@kubernetes/client-node`, which parses YAML, runs plugins and sets up TLS. */
+import { existsSync } from 'node:fs'
 import type { OutgoingHttpHeaders } from 'node:http'
 import type { SecureContextOptions } from 'node:tls'
 import { createSecureContext } from 'node:tls'
@@ -92,7 +93,8 @@ function omitUnusedFields({ cluster, user }: Context): Pick<Context, 'cluster' |
   const used = { ...user }
   const hasCertificate = user['client-certificate'] || user['client-certificate-data']
   if (user.token || user.tokenFile || user.username || hasCertificate) delete used.exec
-  if (user.tokenFile) delete used.token
+  if (user.token && !existsSync(user.tokenFile ?? '')) delete used.tokenFile
+  if (used.tokenFile) delete used.token
   // `getImpersonationHeaders` covers it.
   delete used.as
   return { cluster, user: used }

@@ -489,6 +489,14 @@ describe.skipIf(isMissing)('beyond psql,', () => {
     expect(await probeWithDrivers(url)).toEqual([expected, expected])
   })
 
+  test('an unusable default key is named only if the server asks for a certificate', async () => {
+    const url = arrange({ url: TEST, tls: ENCRYPTED_KEY_PAIR })
+    expect(await probeWithDrivers(url)).toEqual(['test shop tls', 'test shop tls'])
+    expect(await readRefusal(expand(CLIENT))).toContain(
+      expand('HOME/.postgresql/postgresql.key cannot be parsed'),
+    )
+  })
+
   test('the root.crt of another server does not turn the default mode into plaintext', async () => {
     const url = arrange({ url: TEST, tls: WRONG_CA })
     expect(await probeWithPsql(url)).toBe('test shop plain')
