@@ -16,8 +16,8 @@ const ALL_SERVERS = Object.keys(SERVERS) as ServerKind[]
 
 /** The strings of JDBC, SQLAlchemy, PHP and libpq. Before a port, such a word is a host name. */
 const NAMED_FORMS: readonly (readonly [pattern: RegExp, kind: ServerKind])[] = [
-  [/^(?:jdbc:|pdo[-_])?(?:postgres(?:ql)?|pgsql)(?:\+\w+)?:(?!\d)/, 'postgres'],
-  [/^(?:jdbc:|pdo[-_])?(?:mysql[i2]?|mariadb)(?:\+\w+)?:(?!\d)/, 'mysql'],
+  [/^(?:jdbc:|r2dbc:|pdo[-_])?(?:postgres(?:ql)?|pgsql)(?:\+\w+)?:(?!\d)/, 'postgres'],
+  [/^(?:jdbc:|r2dbc:|pdo[-_])?(?:mysql[i2]?|mariadb)(?:\+\w+)?:(?!\d)/, 'mysql'],
   [/^(?:\w+ *=.*\s)?(?:host|hostaddr|dbname|service) *=/s, 'postgres'],
 ]
 
@@ -27,10 +27,12 @@ const UNNAMED_FORMS: readonly (readonly [pattern: RegExp, kinds: readonly Server
   [/^https?:\/\/[^/]+(?:\/?$|\/,|\/\/)/, ['etcd']],
   // ioredis and Predis
   [/^(?:unix:\/|\/[^?]*\.sock)/, ['redis', 'mysql']],
+  [/^\/\/[^/]/, ['redis']],
   [/^(?:tcp|tls):\/\//, ALL_SERVERS],
   // An address without a scheme, after optional credentials.
   [/^(?:[^/@]*@)?(?:[\w.-]+|\[[\da-f:]+\]):\d+(?:$|[,/?])/i, ALL_SERVERS],
-  [/^(?:[\w-]+(?:\.[\w-]+)+|localhost)$/, ALL_SERVERS],
+  // A host name. With capitals, it could be a token.
+  [/^(?:[a-z\d_-]+(?:\.[a-z\d_-]+)+|localhost)$/, ALL_SERVERS],
 ]
 
 /**
@@ -44,6 +46,10 @@ export function describeUnknownUrl(url: string, schemes: readonly string[]): str
     return "holdfast/store got a string; pass a Store. For a URL, import connect from 'holdfast'"
   if (url.startsWith('memory:')) return 'memory: takes nothing after the colon; write memory:'
   if (/^https:\/\/[^/]+\.upstash\.io\b/.test(url)) return UPSTASH_ADVICE
+  // Such as `psql 'postgres://…'`, `--endpoints=http://…`, or a line of an `.env` file.
+  const [, innerScheme] = /^[\w -]{1,64}[ =]["']?([a-z+]{1,32}):\/\//.exec(url) ?? []
+  if (innerScheme)
+    return `there is text before the URL; write only the URL, from ${innerScheme}:// on, without quotes`
   const kinds = findServers(url)
   const suggestions = kinds
     .filter((kind) => schemes.includes(kind))

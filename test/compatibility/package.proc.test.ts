@@ -131,7 +131,7 @@ test('a bundle of holdfast/store has no backend for a server or for files, and n
   const included = code.match(/(?<=^\/\/ src\/backends\/)\w+/gm)
   expect(new Set(included)).toEqual(new Set(['cas', 'engine', 'memory', 'shared']))
   expect(result.packages).toEqual(['croner'])
-  expect(Buffer.byteLength(result.code) / 1000).toBeLessThan(308)
+  expect(Buffer.byteLength(result.code) / 1000).toBeLessThan(312)
 })
 
 test('holdfast/kubernetes loads its client at the first use, and says how to install it', () => {

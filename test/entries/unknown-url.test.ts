@@ -22,6 +22,9 @@ test.each([
   // ioredis and Predis
   ['redis://h?password=se@cret&db=2', 'redis://:PASSWORD@h/2'],
   ['redis://h?db=0', 'redis://h'],
+  ['redis://h?auth=secret&dbindex=3', 'redis://:PASSWORD@h/3'],
+  ['//h:6379/2', 'redis://h:6379/2'],
+  ['a:26379,b:26379', 'redis+sentinel://a:26379,b:26379/PRIMARY/DATABASE'],
   ['redis://h/1?db=2', 'redis://h/DATABASE'],
   [
     'rediss://h/1?username=me&password=secret&lockKeyPrefix=shop:&connectTimeout=5',
@@ -77,7 +80,10 @@ test.each([
   ],
   // A template, instead of a URL that might lose the server or TLS, or show a password.
   ['mysql:host=::1;dbname=shop', 'mysql://USER:PASSWORD@HOST:PORT/DATABASE?PARAMETERS'],
-  ['host=h password=a b sslmode=require', 'postgres://USER:PASSWORD@HOST:PORT/DATABASE?PARAMETERS'],
+  [
+    'host=h password=a b sslmode=require',
+    'postgres://USER:PASSWORD@HOST:PORT/DATABASE?ssl=true&PARAMETERS',
+  ],
   ['pgsql://me:12?34@h/shop', 'postgres://USER:PASSWORD@HOST:PORT/DATABASE'],
   ['https://me:se@cret@h:2379', 'etcds://USER:PASSWORD@HOST:PORT'],
 ])('for %s, the error suggests %s', (text, url) => {
@@ -106,3 +112,38 @@ test.each(['https://example.com/secret', 'jdbc:sqlserver://h;password=secret', '
     expect(getMessage(text)).toMatch(/^(?!.*(?:secret|write)).*expected one of/)
   },
 )
+
+test.each([
+  'tcp://h:6379?scheme=tls',
+  'h:6379?tls=true',
+  'h:6380,password=secret,ssl=True',
+  'jdbc:postgresql://h/db?user=u&password=secret;sslmode=verify-full',
+  'jdbc:postgresql://h/db?ssl',
+])('the suggestion for %s keeps TLS', (text) => {
+  expect(getSuggestions(text)).toEqual([expect.stringMatching(/^rediss:|\?ssl=true/)])
+})
+
+test.each([
+  'postgresql+psycopg2://u:p@/db?host=a:5433&host=b:5434',
+  'postgresql+pg8000://u:p@/db?unix_sock=/run/.s.PGSQL.5432',
+  'jdbc:mariadb://h/db?localSocket=/run/x.sock',
+])('%s gets a template, and no URL of another server', (text) => {
+  expect(getSuggestions(text)).toEqual([expect.stringContaining('@HOST:PORT/DATABASE')])
+})
+
+test.each([
+  'host=h dbname=x password=ab;host=SECRET',
+  'jdbc:postgresql://h/db?user=u&password=ab&SECRETssl',
+  'eyJhbGciOi.eyJzdWIi.SECRET',
+  `mysql://h/db?ssl-key=MIIE${'SECRET'.repeat(4)}`,
+])('the error for %s shows no part of the secret', (text) => {
+  expect(getMessage(text)).not.toContain('SECRET')
+})
+
+test.each([
+  "psql 'postgres://u:secret@h/db'",
+  'DATABASE_URL="postgres://u:secret@h/db"',
+  '--url=postgres://u:secret@h/db',
+])('the error for %s says where the URL starts', (text) => {
+  expect(getMessage(text)).toMatch(/^there is text before the URL; .* from postgres:\/\/ on,/)
+})

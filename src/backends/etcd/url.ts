@@ -40,7 +40,7 @@ const PARAMETER_EXAMPLES = {
   electionPrefix: '/elections/',
 }
 const TLS_EXAMPLE =
-  'etcds://host:2379?ca=ca.crt, and &servername=NAME if the certificate is for another host. To accept any certificate, write ?sslmode=require'
+  'etcds://host:2379?ca=ca.crt, with &cert=me.crt&key=me.key for a client certificate, and &servername=NAME if the certificate is for another host. To accept any certificate, write ?sslmode=require'
 const TLS_FILE_PARAMETERS = ['ca', 'cert', 'key'] as const
 const TLS_PARAMETERS = [...TLS_FILE_PARAMETERS, 'servername', 'sslmode']
 

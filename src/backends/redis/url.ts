@@ -115,7 +115,9 @@ export function parseRedisUrl(url: string): ParsedRedisUrl {
   const { kind, tls, port } = scheme
   // Clients disagree about these. With `?db=2`, ioredis uses database 2, and node-redis database 0.
   const foreign = [...new URLSearchParams(query).keys()].find(
-    (name) => /^(?:username|password|database)$/.test(name) || (name === 'db' && kind !== 'unix'),
+    (name) =>
+      /^(?:username|password|auth|database|dbindex)$/.test(name) ||
+      (name === 'db' && kind !== 'unix'),
   )
   if (foreign)
     throw urlError(`the parameter ${foreign} is not supported; write ${suggestUrl(url, 'redis')}`)

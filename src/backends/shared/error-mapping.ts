@@ -40,7 +40,7 @@ const PERMANENT_RULES: readonly ConnectionRule[] = [
   [
     /SSL alert number (?:40|42|80|116)\b/,
     'INVALID_CONFIG',
-    'the server rejected the TLS handshake; it may require a client certificate, or allow only some IP addresses, as MongoDB Atlas does',
+    'the server rejected the TLS handshake; it may require a client certificate (for etcd, add cert=me.crt&key=me.key to the URL), or allow only some IP addresses, as MongoDB Atlas does',
   ],
   [
     /altnames/,

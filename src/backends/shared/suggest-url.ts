@@ -33,18 +33,33 @@ interface Location {
 
 const TLS_SCHEMES = /^(?:tls|https)$/
 const USER_PARAMETERS = /^user(?:name)?$/
-const DATABASE_PARAMETERS = /^(?:db|dbname|database)$/
+const PASSWORD_PARAMETERS = /^(?:password|auth)$/
+const DATABASE_PARAMETERS = /^(?:db|dbname|dbindex|database)$/
 /** The parameters that the suggestion has in another place. */
-const MOVED_PARAMETERS = /^(?:user(?:name)?|password|db|dbname|database)$/
+const MOVED_PARAMETERS = [USER_PARAMETERS, PASSWORD_PARAMETERS, DATABASE_PARAMETERS]
+/** What turns on TLS in the clients of Redis, whose URLs say that in the scheme here. */
+const TLS_SETTING = /^(?:(?:ssl|tls)=(?:true|1)|scheme=(?:tls|rediss))$/i
 
 /** Returns the URL that reaches the server and the database of `text`, with the same security. */
 export function suggestUrl(text: string, kind: ServerKind): string {
   const source = /^(?:\w+:)?\s*\w+ *=/.test(text) ? readKeywords(text) : readUrl(text)
-  const url = source && formatSuggestion(source, kind)
+  const url = source && formatSuggestion(kind === 'redis' ? moveTlsSetting(source) : source, kind)
   if (url !== undefined && url.length <= MAX_SUGGESTION_LENGTH) return escapeControlChars(url)
-  const scheme = getScheme(/^[a-z+]*/.exec(text)![0], kind)
-  const search = text.includes('=') ? '?PARAMETERS' : ''
-  return `${scheme}://USER:PASSWORD@${getTemplate(scheme)}${search}`
+  // The template errs on the side of TLS, because a user may not fill in all parameters.
+  const mayUseTls = isSecurityParameter(text) || text.includes('https:')
+  const given = getScheme(/^[a-z+]*/.exec(text)![0], kind)
+  const hasTlsScheme = kind === 'redis' || kind === 'etcd'
+  const scheme = mayUseTls ? given.replace(/^(?:redis|valkey|etcd)(?=$|\+[cs])/, '$&s') : given
+  const query = [mayUseTls && !hasTlsScheme && 'ssl=true', text.includes('=') && 'PARAMETERS']
+  const search = query.filter(Boolean).join('&')
+  return `${scheme}://USER:PASSWORD@${getTemplate(scheme)}${search && `?${search}`}`
+}
+
+function moveTlsSetting(source: Source): Source {
+  const parameters = source.parameters.filter((pair) => !TLS_SETTING.test(pair.join('=')))
+  if (parameters.length === source.parameters.length) return source
+  const [topology = ''] = /\+(?:cluster|sentinel)$/.exec(source.scheme) ?? []
+  return { ...source, parameters, scheme: `rediss${topology}` }
 }
 
 function getTemplate(scheme: string): string {
@@ -56,7 +71,10 @@ function getTemplate(scheme: string): string {
 /** Reads libpq's `host=a dbname='b'` and PDO's `mysql:host=a;dbname=b`. */
 function readKeywords(text: string): Source | undefined {
   const settings = text.replace(/^\w+:/, '')
-  const matches = [...settings.matchAll(/\s*(\w+) *= *(?:'((?:\\.|[^'\\])*)'|([^\s;]*))[\s;]*/gsy)]
+  // Only for PDO, a semicolon ends a value.
+  const end = settings === text ? String.raw`\s` : String.raw`\s;`
+  const setting = String.raw`\s*(\w+) *= *(?:'((?:\\.|[^'\\])*)'|([^${end}]*))[${end}]*`
+  const matches = [...settings.matchAll(new RegExp(setting, 'gsy'))]
   // What is left over may ask for TLS.
   if (matches.map(([match]) => match).join('') !== settings) return undefined
   const parameters = new Map(
@@ -73,18 +91,20 @@ function readKeywords(text: string): Source | undefined {
 
 /** Reads a URL with any scheme, a list of URLs, a list of addresses, or the path of a socket. */
 function readUrl(text: string): Source | undefined {
-  const [prefix = '', scheme = text.startsWith('/') ? 'unix' : ''] =
-    /^(?:jdbc:)?([\w+-]+):(?:\/\/|(?=\/))/.exec(text) ?? []
+  const [prefix = '', scheme = /^\/(?!\/)/.test(text) ? 'unix' : ''] =
+    /^(?:(?:jdbc:|r2dbc:)?([\w+-]+):(?:\/\/|(?=\/))|\/\/)/.exec(text) ?? []
   const rest = text
     .slice(prefix.length)
     .replaceAll(/\/?,https?:\/\//g, ',')
     // JDBC's users write these without percent-encoding.
-    .replaceAll(/(?<=[?&](?:user|username|password)=)[^&]+/g, 'hidden')
+    .replaceAll(/(?<=[?&](?:user|username|password)=)[^&;]+/g, 'hidden')
   try {
     const urlError = createUrlErrorFactory('')
     const { credentials, hosts, path, query } = splitServerUrl(`any://${rest}`, urlError)!
     // With an unescaped `?` in the password, the hosts and the parameters are parts of it.
     if (query?.includes('@')) return undefined
+    // A parameter after a `;` would get lost, and one without a value may be part of a password.
+    if (query && /;|(?:^|&)[^=&]+(?:&|$)/.test(query)) return undefined
     if (hosts !== '') parseHostList(hosts, 1, urlError)
     const parameters = (query?.split('&') ?? []).map((pair): QueryParameter => {
       const [name = '', value = ''] = pair.split(/=(.*)/s, 2)
@@ -102,8 +122,7 @@ function formatSuggestion(source: Source, kind: ServerKind): string | undefined 
   const { hosts, path } = source
   const kept = source.parameters.filter(([name]) => isKept(name))
   if (!isPlainText(hosts + path) || !kept.every(([name]) => isNameQuotable(name))) return undefined
-  // MySQL would ignore these, and lock on another server.
-  if (kind !== 'postgres' && kept.some(([name]) => /^(?:host|port)$/.test(name))) return undefined
+  if (hasForeignAddress(source, kind)) return undefined
   const location = source.scheme.endsWith('unix')
     ? locateSocket(source, kind)
     : locateHosts(source, kind)
@@ -111,6 +130,18 @@ function formatSuggestion(source: Source, kind: ServerKind): string | undefined 
   const query = [...location.query, ...kept.map(formatParameter)].join('&')
   const base = `${location.scheme}://${formatLogin(source, kind)}${location.address}`
   return query === '' ? base : `${base}?${query}`
+}
+
+/** Whether a parameter selects the server in a way that holdfast would ignore or misread. */
+function hasForeignAddress({ parameters }: Source, kind: ServerKind): boolean {
+  const addresses = parameters.filter(([name]) => /^(?:host|port)$/.test(name))
+  const hosts = addresses.filter(([name]) => name === 'host')
+  return (
+    parameters.some(([name]) => /^(?:unix_sock|localSocket|pipe|socketFactory)$/.test(name)) ||
+    (kind !== 'postgres' && addresses.length > 0) ||
+    hosts.length > 1 ||
+    hosts.some(([, host]) => /^[\w.-]+:\d+/.test(host))
+  )
 }
 
 function locateSocket({ hosts, path, parameters }: Source, kind: ServerKind): Location | undefined {
@@ -125,6 +156,8 @@ function locateSocket({ hosts, path, parameters }: Source, kind: ServerKind): Lo
 function locateHosts(source: Source, kind: ServerKind): Location | undefined {
   const { hosts, path, parameters } = source
   const scheme = getScheme(source.scheme, kind)
+  if (/^rediss?$/.test(scheme) && /:26379\b/.test(hosts))
+    return { scheme: `${scheme}+sentinel`, address: `${hosts}/PRIMARY/DATABASE`, query: [] }
   if (kind !== 'redis' && kind !== 'etcd') {
     const database = findDatabase(path.slice(1), parameters) ?? 'DATABASE'
     const query = TLS_SCHEMES.test(source.scheme) ? ['ssl=true'] : []
@@ -152,7 +185,7 @@ function formatLogin({ credentials, parameters }: Source, kind: ServerKind): str
     parameters.some(([name, value]) => names.test(name) && value !== '')
   const [, user, password] = /^([^:]*):?(.*)$/s.exec(credentials ?? '')!
   const hasUser = Boolean(user) || hasParameter(USER_PARAMETERS)
-  const hasPassword = Boolean(password) || hasParameter(/^password$/)
+  const hasPassword = Boolean(password) || hasParameter(PASSWORD_PARAMETERS)
   // `redis-cli` reads `redis://PASSWORD@host`.
   if (kind === 'redis' && (hasUser ? credentials === user && !hasPassword : hasPassword))
     return ':PASSWORD@'
@@ -170,7 +203,7 @@ function findDatabase(inPath: string, parameters: readonly QueryParameter[]): st
 
 /** Whether a parameter may concern security, or where the locks are. The rest tune another tool. */
 function isKept(name: string): boolean {
-  if (MOVED_PARAMETERS.test(name)) return false
+  if (MOVED_PARAMETERS.some((names) => names.test(name))) return false
   return (
     isPublicParameter(name) || isSecurityParameter(name) || /^(?:options$|lock|sentinel)/.test(name)
   )
