@@ -210,7 +210,7 @@ function refuseWrappingRanges(cron: string, timeZone: string): void {
   if (unwrapped === cron) return
   parseCron(unwrapped, timeZone)
   throw new ArgumentRangeError(
-    `cron is ${describeValue(cron)}, but a range cannot wrap around; write '${unwrapped}'`,
+    `cron is ${describeValue(cron)}, but a range cannot wrap around; write '${unwrapped.trim().replaceAll(/\s+/g, ' ')}'`,
   )
 }
 

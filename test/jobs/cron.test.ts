@@ -232,6 +232,12 @@ test.for([
   )
 })
 
+test('the advice for a wrapping range is one line', () => {
+  expect(() => createCalendar({ cron: '0\t22-2 *\n* *\n', timeZone: 'UTC' })).toThrow(
+    /write '0 22-23,0-2 \* \* \*'$/,
+  )
+})
+
 test.for([
   ['ART', 'America/Argentina/Buenos_Aires'],
   ['AST', 'America/Halifax'],
