@@ -134,6 +134,8 @@ test.each([
 test.each([
   'host=h dbname=x password=ab;host=SECRET',
   'jdbc:postgresql://h/db?user=u&password=ab&SECRETssl',
+  'me:sslSECRET=a@h:5432/db',
+  'postgres:sslSECRET=a;b=c@h:5432/db',
   'eyJhbGciOi.eyJzdWIi.SECRET',
   `mysql://h/db?ssl-key=MIIE${'SECRET'.repeat(4)}`,
 ])('the error for %s shows no part of the secret', (text) => {

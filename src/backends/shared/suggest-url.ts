@@ -42,7 +42,7 @@ const TLS_SETTING = /^(?:(?:ssl|tls)=(?:true|1)|scheme=(?:tls|rediss))$/i
 
 /** Returns the URL that reaches the server and the database of `text`, with the same security. */
 export function suggestUrl(text: string, kind: ServerKind): string {
-  const source = /^(?:\w+:)?\s*\w+ *=/.test(text) ? readKeywords(text) : readUrl(text)
+  const source = hasKeywords(text) ? readKeywords(text) : readUrl(text)
   const url = source && formatSuggestion(kind === 'redis' ? moveTlsSetting(source) : source, kind)
   if (url !== undefined && url.length <= MAX_SUGGESTION_LENGTH) return escapeControlChars(url)
   // The template errs on the side of TLS, because a user may not fill in all parameters.
@@ -66,6 +66,12 @@ function getTemplate(scheme: string): string {
   if (scheme.endsWith('+unix')) return '/PATH'
   if (scheme.endsWith('+sentinel')) return 'HOST:PORT/PRIMARY/DATABASE'
   return /^etcd|\+cluster$/.test(scheme) ? 'HOST:PORT' : 'HOST:PORT/DATABASE'
+}
+
+/** Without a keyword for the server, the `=` may be part of a password, as in `me:a=b@host:5432`. */
+function hasKeywords(text: string): boolean {
+  const serverKeyword = /(?:^|[:;\s])(?:host|hostaddr|dbname|service|unix_socket) *=/
+  return /^(?:\w+:)?\s*\w+ *=/.test(text) && serverKeyword.test(text)
 }
 
 /** Reads libpq's `host=a dbname='b'` and PDO's `mysql:host=a;dbname=b`. */
