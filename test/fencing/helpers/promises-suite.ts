@@ -190,8 +190,8 @@ export function describePromises(
         const { guard } = await open(getUrl({ user: 'limited' }))
         const error = await guard.transaction(holder(1n), write).catch((thrown: Error) => thrown)
         expect(error).toMatchObject({ code: 'PERMISSION_DENIED' })
-        // A message indents its further lines.
-        const quotedSql = (error as Error).message.replace(/^.*\n */, '')
+        // A message indents its further lines. The driver's error before the SQL may have several.
+        const quotedSql = (error as Error).message.replace(/^.*Run this statement[^\n]*\n */s, '')
         expect(quotedSql.split(/\n */)).toEqual(sqlGuard(dialect).schema.split(/\n */))
         for (const statement of [quotedSql, ...sql.grantSql]) await db.admin.query(statement)
         await guard.transaction(holder(1n), write)
