@@ -4,6 +4,7 @@ import {
   isDetachedOwner,
   isForeignOwner,
 } from '../core/request/owner-info.ts'
+import type { CommandName } from '../util/shell.ts'
 import { formatCommand } from '../util/shell.ts'
 
 /**
@@ -16,7 +17,7 @@ import { formatCommand } from '../util/shell.ts'
  * @returns `undefined` if the holder is not a holdfast client.
  */
 export function formatReleaseCommand(
-  { name, kind }: { readonly name: string; readonly kind: string },
+  { kind, ...name }: CommandName & { readonly kind: string },
   holder: HolderRenewalInfo & { readonly fencingToken: bigint },
   url: string | undefined,
   mustForce = false,

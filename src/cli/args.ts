@@ -78,6 +78,8 @@ export interface CliCommand<O extends OptionSpecs = OptionSpecs> {
   readonly options: O
   /** Whether the arguments after `--` are a child command to run. */
   readonly hasChildCommand?: boolean
+  /** Whether it changes a lock or a job for good, so that a timeout leaves the outcome unknown. */
+  readonly makesChange?: boolean
   readonly examples: readonly { readonly text: string; readonly line: string }[]
   /** @throws ExitError, or any error of the library. */
   execute(args: ParsedArgs<O>): Promise<ExitStatus>

@@ -3,6 +3,7 @@
  * takes it. A lock may well be named after a URL, such as `https://example.com/feed`. No message
  * here quotes the name.
  */
+import { NAME_PLACEHOLDER } from '../util/shell.ts'
 import { usageError } from './exit.ts'
 import { checkNameIsNotToken } from './token.ts'
 
@@ -42,11 +43,13 @@ export function checkNameHasNoPassword(name: string): void {
 /**
  * Call it after a lookup has found nothing, so that each name that is in use can be looked up.
  *
- * @throws ExitError with code 64 if the name looks like a token or a server's URL, or has a
- *   password.
+ * @throws ExitError with code 64 if the name is a placeholder, looks like a token or a server's
+ *   URL, or has a password.
  */
 export function checkUnknownName(name: string): void {
   checkNameIsNotToken(name)
+  if (name === NAME_PLACEHOLDER)
+    throw usageError(`replace ${NAME_PLACEHOLDER} with the name, quoted for your shell`)
   if (SERVER_URL_PATTERN.test(name) || LOGIN_PATTERN.test(name))
     throw usageError(`the name looks like a URL, and no lock or job has it. ${URL_ADVICE}`)
   checkNameHasNoPassword(name)

@@ -1,4 +1,5 @@
 /** Runs a CLI command, and turns its result or error into a message and an exit status. */
+import { isOutcomeUnknown } from '../admin/unknown-outcome.ts'
 import type { CliCommand } from './args.ts'
 import { getArgsBeforeSeparator, parseOptions } from './args.ts'
 import type { ExitStatus } from './exit.ts'
@@ -13,6 +14,8 @@ import { formatError, getStackFrames } from '../util/format-error.ts'
 
 /** How long the exit waits for the reader of stderr. Nothing needs renewing by then. */
 const EXIT_FLUSH_MS = 5000
+const UNKNOWN_OUTCOME_ADVICE =
+  'The outcome is unknown: the change may have been made, or may still be. Check with holdfast show before you try again'
 
 /** Calls `main` with the process's arguments, and exits with the status that it returns. */
 export async function runProgram(
@@ -69,7 +72,9 @@ export async function runCommand(
   } catch (error) {
     // An error of the library, as in an outage, may quote the name.
     if (!(error instanceof ExitError)) checkNameHasNoPassword(positional)
-    throw error
+    if (!command.makesChange || !isOutcomeUnknown(error)) throw error
+    const code = getExitCode(error)
+    throw new ExitError(code, `${formatFatalError(error, code)}\n${UNKNOWN_OUTCOME_ADVICE}`)
   }
 }
 

@@ -52,7 +52,7 @@ export async function pauseJob(
   const pause = findPause(job)
   // A stored pause is written again, because a failed call may still remove its record: a pause
   // that is retracted, or a resume that is delayed. Without a new reason, the record is a copy.
-  await append(job, { type: 'paused' }, options.reason === undefined ? pause : undefined)
+  await append(job, { type: 'paused' }, options.reason?.trim() ? undefined : pause)
   // A trigger from before the pause must not override it.
   await remove(job, ['paused', 'triggered', 'rerun'])
   await wakeReplicas(scope.client, job.log.queueName)

@@ -15,6 +15,14 @@ export const CHANGE_REQUEST = {
   body: '{}',
 } as const
 
+/**
+ * What a change has done. The status of a refusal is 4xx. After any other, the outcome is unknown.
+ *
+ * - `needless`: there was nothing to do, as for a hold that has ended.
+ * - `holding`: the holder or waiter holds the lock, and keeps it.
+ */
+export type ChangeOutcome = 'done' | 'needless' | 'holding'
+
 export type TableName = 'locks' | 'jobs' | 'elections'
 export const DEFAULT_ORDER = '-status'
 
@@ -31,6 +39,15 @@ export interface PageQuery extends Readonly<Partial<Record<TableName, string>>> 
   readonly open?: string
   /** The table that shows more rows. */
   readonly expand?: string
+}
+
+/** A command that the page offers to copy. */
+export interface ShellCommand {
+  readonly text: string
+  /** Whether it has no `--url`, because the URL has a secret. */
+  readonly needsUrlVariable?: boolean
+  /** Whether it has quotes that are unsafe in the shells of Windows. */
+  readonly isPosixOnly?: boolean
 }
 
 /** A holder or a waiter. */
@@ -54,10 +71,10 @@ export interface PageParticipant {
   readonly canRequestRelease: boolean
   /** Whether its work may hang, so that a forced release is the step after a request. */
   readonly mayHang: boolean
-  readonly requestCommand: string | undefined
+  readonly requestCommand: ShellCommand | undefined
   /** Force-releases a holder, or removes a waiter. */
-  readonly forceCommand: string | undefined
-  readonly livenessCommand: string | undefined
+  readonly forceCommand: ShellCommand | undefined
+  readonly livenessCommand: ShellCommand | undefined
 }
 
 export interface RowName {
@@ -111,6 +128,8 @@ export interface PageJobOperation {
 }
 
 export interface JobRow extends Row {
+  /** Jobs are read less often than locks, and the active ones more often than the others. */
+  readonly readAt: number
   readonly schedule: string | undefined
   readonly nextAt: number | undefined
   readonly currentRun: Pick<PageJobAttempt, 'owner' | 'startedAt'> | undefined
@@ -135,17 +154,19 @@ export interface TableData<R> {
 export interface DashboardSnapshot {
   /** When the locks were read, if they ever were. All durations are as of this time. */
   readonly readAt: number | undefined
+  /** The age of that reading, which the page cannot compute with its own clock. */
+  readonly ageMs: number | undefined
   /** How long the dashboard still pauses before it reads the server again. */
   readonly nextReadInMs: number
   readonly server: string
-  /** Why the rows are out of date, if they are. */
+  /** Why the last reading has failed, if it has. */
   readonly error: string | undefined
   readonly notices: readonly string[]
   /** Which held locks the table cannot show, if there may be any. */
   readonly listingCaveat: string | undefined
   readonly allowsRelease: boolean
   /** A command that acquires a lock, if the server has no lock, job or election. */
-  readonly demoCommand: string | undefined
+  readonly demoCommand: ShellCommand | undefined
   /** The totals do not depend on the search. */
   readonly totals: WaiterCount & {
     readonly problemCount: number

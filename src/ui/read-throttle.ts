@@ -1,4 +1,5 @@
 import type { Runtime } from '../runtime/runtime.ts'
+import { sleepFor } from '../runtime/runtime.ts'
 import { POLL_INTERVAL_MS } from './api-types.ts'
 
 /** The pause after a reading, as a multiple of the time that it took. */
@@ -7,9 +8,13 @@ const PAUSE_FACTOR = 10
 const MIN_PAUSE_MS = 0.9 * POLL_INTERVAL_MS
 /**
  * Fast readings pause for longer than they must, and up to this much of the surplus shortens a
- * later pause. One stall or request timeout then does not freeze the page during an incident.
+ * later pause. A stall in the middle of a reading then does not freeze the page during an incident.
  */
 const MAX_CREDIT_MS = 60_000
+/** A slower ping means that the server has stalled. */
+const STALL_MS = 1000
+/** After a stall, the renewals that have piled up get this long. Until then, holders look dead. */
+const CATCH_UP_MS = 1000
 /** Once a reading has taken this long, pages get the previous rows instead of waiting for it. */
 const MAX_WAIT_MS = 2000
 
@@ -23,17 +28,19 @@ interface Reader {
 
 /**
  * Shares one reading of the server among all open pages, and keeps the time spent reading below a
- * tenth. A failed reading counts too, because it may have overloaded the server. During an outage,
- * only pings are sent, so the page recovers with the server. While no page is open, nothing is read.
+ * tenth. A failed reading counts too, because it may have overloaded the server. A ping precedes
+ * each reading, so a stall or an outage does not count, and the page recovers with the server.
+ * While no page is open, nothing is read.
  */
 export class ReadThrottle {
   /** The length of the pause after the last reading. */
   pauseMs = 0
   readonly #runtime: Runtime
   readonly #reader: Reader
-  #isReachable = false
+  #isReachable = true
   #pausedUntil = -Infinity
-  #creditMs = 0
+  /** Unset until a reading has shown whether this server is fast. */
+  #creditMs: number | undefined
   #pending: Promise<void> | undefined
 
   constructor(runtime: Runtime, reader: Reader) {
@@ -61,10 +68,15 @@ export class ReadThrottle {
 
   /** Returns how long the reading has kept the server busy. */
   async #timeReading(): Promise<number> {
-    // The first ping also loads the driver and logs in, which would make a reading look slow.
-    this.#isReachable ||= await this.#reader.ping()
+    const pingedAt = this.#runtime.monotonicMs()
+    const wasReachable = this.#isReachable
+    this.#isReachable = await this.#reader.ping()
     if (!this.#isReachable) return 0
-    const startedAt = this.#runtime.monotonicMs()
+    const hasStalled = !wasReachable || this.#runtime.monotonicMs() - pingedAt > STALL_MS
+    if (hasStalled) await sleepFor(this.#runtime, CATCH_UP_MS)
+    // The first ping also loads the driver and logs in, which would make a reading look slow.
+    const isPingLoad = !hasStalled && this.#creditMs !== undefined
+    const startedAt = isPingLoad ? pingedAt : this.#runtime.monotonicMs()
     const hasSucceeded = await this.#reader.read()
     const readMs = this.#runtime.monotonicMs() - startedAt
     this.#isReachable = hasSucceeded || (await this.#reader.ping())
@@ -72,7 +84,9 @@ export class ReadThrottle {
   }
 
   async #readAndPause(): Promise<void> {
-    const owedMs = PAUSE_FACTOR * (await this.#timeReading()) - this.#creditMs
+    const costMs = PAUSE_FACTOR * (await this.#timeReading())
+    this.#creditMs ??= costMs < MIN_PAUSE_MS ? MAX_CREDIT_MS : 0
+    const owedMs = costMs - this.#creditMs
     this.pauseMs = Math.max(MIN_PAUSE_MS, owedMs)
     this.#creditMs = Math.min(MAX_CREDIT_MS, this.pauseMs - owedMs)
     this.#pausedUntil = this.#runtime.monotonicMs() + this.pauseMs

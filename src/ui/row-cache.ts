@@ -54,6 +54,11 @@ export class RowCache<T> {
     this.#expiresAt = endedAt + this.#getTtlMs(endedAt - startedAt)
   }
 
+  /** Makes the next call of `refresh` read again. */
+  expire(): void {
+    this.#expiresAt = -Infinity
+  }
+
   /** Replaces the rows that `isOutdated` selects, without waiting for the next read. */
   replace(isOutdated: (row: T) => boolean, current: readonly T[]): void {
     const update = (rows: readonly T[]): T[] => [

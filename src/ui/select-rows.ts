@@ -1,25 +1,31 @@
 /** Searches, sorts and then truncates a table. A page receives only the rows that it shows. */
+import { describeNextStep } from '../admin/next-step.ts'
 import { STATUSES, needsAttention } from '../admin/statuses.ts'
+import { isObject } from '../util/validate.ts'
 import type { JobRow, LockRow, PageQuery, Row, TableData, TableName } from './api-types.ts'
 import { DEFAULT_ORDER } from './api-types.ts'
 
 const COLLAPSED_ROW_COUNT = 10
 const EXPANDED_ROW_COUNT = 200
-const SEVERITY_RANKS = { normal: 0, warning: 1, critical: 2 }
+/**
+ * The default order, highest first. A lock that blocks a caller outranks any number of mere
+ * warnings. Brief waits are normal on a busy server, so they do not hide a critical row.
+ */
+const RANKS = {
+  blocking: { critical: 5, warning: 3, normal: 2 },
+  other: { critical: 4, warning: 1, normal: 0 },
+}
+/** The fields of a row whose text the page does not show, or that repeat its name. */
+const UNSEARCHED_FIELD = /^(?:key|exactName|status)$|Command$/
 
 interface TableRules<R> {
-  readonly getSearchTerms: (row: R) => readonly (string | undefined)[]
+  /** What the row or its panel shows, apart from the texts in the row itself. */
+  readonly getSearchTerms: (row: R) => readonly unknown[]
   readonly sortKeys: Readonly<Record<string, (row: R) => string | number | undefined>>
-  readonly breakTie: (a: R, b: R) => number
 }
 
-const getSeverityRank = ({ status }: Row): number => SEVERITY_RANKS[STATUSES[status].severity]
-
 const LOCK_RULES: TableRules<LockRow> = {
-  getSearchTerms: ({ kind, holders, waiters }) => [
-    kind,
-    ...[...holders, ...waiters].flatMap(({ process, label, user }) => [process, label, user]),
-  ],
+  getSearchTerms: ({ holders }) => holders.map(({ status }) => STATUSES[status].label),
   sortKeys: {
     name: (row) => row.name,
     holder: (row) => row.holders[0]?.process,
@@ -28,22 +34,28 @@ const LOCK_RULES: TableRules<LockRow> = {
     waiters: (row) => row.waiterCount,
     wait: (row) => row.longestWaitMs,
   },
-  breakTie: (a, b) => b.heldMs - a.heldMs || compare(a.name, b.name),
 }
 
-const JOB_RULES: TableRules<JobRow> = {
-  getSearchTerms: ({ currentRun, attempts }) => [
-    'job',
-    currentRun?.owner,
-    ...attempts.map(({ owner }) => owner),
-  ],
-  sortKeys: {
-    name: (row) => row.name,
-    success: (row) => row.lastSuccess?.finishedAt,
-    failure: (row) => row.lastFailure?.finishedAt,
-    next: (row) => row.nextRetry?.at ?? row.nextAt,
-  },
-  breakTie: (a, b) => compare(a.name, b.name),
+const JOB_SORT_KEYS: TableRules<JobRow>['sortKeys'] = {
+  name: (row) => row.name,
+  success: (row) => row.lastSuccess?.finishedAt,
+  failure: (row) => row.lastFailure?.finishedAt,
+  next: (row) => row.nextRetry?.at ?? row.nextAt,
+}
+
+function getRank({ status, kind, waiterCount }: Row & Partial<LockRow>): number {
+  // The candidates of an election are meant to wait.
+  const isBlocking = Boolean(waiterCount) && kind !== 'election'
+  return RANKS[isBlocking ? 'blocking' : 'other'][STATUSES[status].severity]
+}
+
+/** Returns all strings in a value, so that a new field of a row is searched too. */
+function collectTexts(value: unknown): string[] {
+  if (typeof value === 'string') return [value]
+  if (!isObject(value)) return []
+  return Object.entries(value).flatMap(([field, each]) =>
+    UNSEARCHED_FIELD.test(field) ? [] : collectTexts(each),
+  )
 }
 
 export function selectLocks(
@@ -62,27 +74,43 @@ export function selectLocks(
   }
 }
 
-export function selectJobs(all: readonly JobRow[], query: PageQuery): TableData<JobRow> {
-  return selectRows('jobs', all, JOB_RULES, query)
+/** @param runs - The locks of the running jobs, by key. The panel of a job shows its lock. */
+export function selectJobs(
+  all: readonly JobRow[],
+  runs: ReadonlyMap<string, LockRow>,
+  query: PageQuery,
+): TableData<JobRow> {
+  const getSearchTerms = (job: JobRow): unknown[] => [
+    'job',
+    describeNextStep(job, () => ''),
+    runs.get(job.key),
+  ]
+  return selectRows('jobs', all, { getSearchTerms, sortKeys: JOB_SORT_KEYS }, query)
 }
 
 function selectRows<R extends Row>(
   table: TableName,
   rows: readonly R[],
-  { getSearchTerms, sortKeys, breakTie }: TableRules<R>,
+  { getSearchTerms, sortKeys }: TableRules<R>,
   query: PageQuery,
 ): TableData<R> {
   const { text = '', only, expand, [table]: order = DEFAULT_ORDER } = query
   // The order comes from a URL, so it must not select an inherited property.
-  const getKey = new Map(Object.entries(sortKeys)).get(order.replace('-', '')) ?? getSeverityRank
+  const getKey = new Map(Object.entries(sortKeys)).get(order.replace('-', '')) ?? getRank
   const sign = order.startsWith('-') ? -1 : 1
   const search = text.trim().toLowerCase()
   const getText = (row: R): string =>
-    [row.name, STATUSES[row.status].label, ...getSearchTerms(row)].join('\n').toLowerCase()
+    collectTexts([row, STATUSES[row.status].label, getSearchTerms(row)])
+      .join('\n')
+      .toLowerCase()
   const matches = rows
     .filter((row) => only !== 'problems' || needsAttention(row.status))
     .filter((row) => search === '' || getText(row).includes(search))
-    .sort((a, b) => sign * compare(getKey(a), getKey(b)) || breakTie(a, b))
+    // Only the name is the same in each reading, so that equal rows stay where a tap expects them.
+    .sort(
+      (a, b) =>
+        sign * compare(getKey(a), getKey(b)) || compare(a.name, b.name) || compare(a.key, b.key),
+    )
   return {
     rows: matches.slice(0, expand === table ? EXPANDED_ROW_COUNT : COLLAPSED_ROW_COUNT),
     count: matches.length,

@@ -6,12 +6,13 @@ import type { Runtime } from '../runtime/runtime.ts'
 import { getErrorCode, getErrorMessage } from '../util/error-info.ts'
 import { formatCount, formatElapsed } from '../util/format.ts'
 import { formatCommand } from '../util/shell.ts'
-import type { DashboardSnapshot, JobRow, LockRow, PageQuery } from './api-types.ts'
+import type { DashboardSnapshot, JobRow, LockRow, PageQuery, ShellCommand } from './api-types.ts'
 import { ReadThrottle } from './read-throttle.ts'
 import { RowCache } from './row-cache.ts'
-import type { CommandTarget } from './rows.ts'
 import { toJobRow, toLockRows } from './rows.ts'
 import { selectJobs, selectLocks } from './select-rows.ts'
+import type { CommandTarget } from './suggest-command.ts'
+import { suggestCommand } from './suggest-command.ts'
 
 const MAX_LOCKS = 10_000
 const MAX_JOBS = 1000
@@ -23,8 +24,6 @@ const getJobsTtlMs = (readMs: number): number => Math.min(Math.max(10_000, 20 * 
  * its TTL, so with the default TTL, the page could then miss it.
  */
 const SLOW_PAUSE_MS = 5000
-/** Rows are stale once they are this much older than two pauses. */
-const STALE_MARGIN_MS = { locks: 15_000, jobs: 90_000 }
 
 const REDIS_REMEDY =
   'Each reading scans all keys in the Redis database, so give the locks a database or server of their own.'
@@ -63,9 +62,10 @@ export class SnapshotSource {
       () => 0,
       async () => toLockRows(await take(admin.list(), MAX_LOCKS), this.#target),
     )
-    this.#jobs = new RowCache(runtime, getJobsTtlMs, async () =>
-      (await take(admin.listJobs(), MAX_JOBS)).map(toJobRow),
-    )
+    this.#jobs = new RowCache(runtime, getJobsTtlMs, async () => {
+      const startedAt = runtime.wallMs()
+      return (await take(admin.listJobs(), MAX_JOBS)).map((job) => toJobRow(job, startedAt))
+    })
   }
 
   /** Shows a change to a lock before the next listing. Never rejects. */
@@ -83,24 +83,30 @@ export class SnapshotSource {
   async rereadJob(name: string): Promise<void> {
     try {
       const job = await this.#admin.inspectJob(name)
-      this.#jobs.replace((row) => row.exactName === name, job ? [toJobRow(job)] : [])
+      const rows = job ? [toJobRow(job, this.#options.runtime.wallMs())] : []
+      this.#jobs.replace((row) => row.exactName === name, rows)
     } catch {
       // The next listing shows the change, or reports the error.
     }
+  }
+
+  /** Makes the next reading include all jobs. */
+  expireJobs(): void {
+    this.#jobs.expire()
   }
 
   async read(query: PageQuery): Promise<DashboardSnapshot> {
     await this.#throttle.refresh()
     const { url, allowsRelease } = this.#options
     const { rows: queues, readAt, error } = this.#locks
-    const isStale = this.#isStale(this.#locks.ageMs, STALE_MARGIN_MS.locks)
-    const { locks, jobs, elections } = splitIntoTables(queues, this.#jobs.rows)
+    const { locks, jobs, elections, runs } = splitIntoTables(queues, this.#jobs.rows)
     return {
       readAt,
+      ageMs: readAt && this.#locks.ageMs,
       nextReadInMs: this.#throttle.remainingPauseMs,
       server: url ?? this.#admin.backendKind,
-      error: error ?? (readAt && isStale ? 'its response is still pending' : undefined),
-      notices: error ? [] : this.#getNotices(),
+      error,
+      notices: error || readAt === undefined ? [] : this.#getNotices(),
       listingCaveat: describeUnlistedLocks(this.#admin),
       allowsRelease,
       demoCommand: this.#suggestFirstLock(),
@@ -114,7 +120,7 @@ export class SnapshotSource {
         oldestHoldMs: Math.max(0, ...locks.map(({ heldMs }) => heldMs)),
       },
       locks: selectLocks('locks', locks, query),
-      jobs: { ...selectJobs(jobs, query), isEmpty: this.#jobs.isKnownEmpty },
+      jobs: { ...selectJobs(jobs, runs, query), isEmpty: this.#jobs.isKnownEmpty },
       elections: selectLocks('elections', elections, query),
       detail: {
         key: query.open,
@@ -133,6 +139,8 @@ export class SnapshotSource {
       // The listing that follows reports any other error.
       if (getErrorCode(error) !== 'UNAVAILABLE') return true
       this.#locks.error = getErrorMessage(error)
+      // The jobs are as old as the outage is long, and their last listing may have failed.
+      this.expireJobs()
       return false
     }
   }
@@ -145,14 +153,13 @@ export class SnapshotSource {
   }
 
   /** A server with a job or an election is in use, even if the table of locks is empty. */
-  #suggestFirstLock(): string | undefined {
-    const { prefix, url } = this.#target
-    if (!url || !this.#locks.isKnownEmpty || !this.#jobs.isKnownEmpty) return undefined
-    return `${formatCommand('run', `${prefix}demo`, url)} -- sleep 60`
-  }
-
-  #isStale(ageMs: number, marginMs: number): boolean {
-    return ageMs > 2 * this.#throttle.pauseMs + marginMs
+  #suggestFirstLock(): ShellCommand | undefined {
+    if (!this.#locks.isKnownEmpty || !this.#jobs.isKnownEmpty) return undefined
+    return suggestCommand(
+      this.#target,
+      'demo',
+      (name, url) => `${formatCommand('run', name, url)} -- sleep 60`,
+    )
   }
 
   #findActiveJobs(): string[] {
@@ -168,8 +175,7 @@ export class SnapshotSource {
     const notices: string[] = []
     if (this.#throttle.pauseMs > SLOW_PAUSE_MS) notices.push(this.#describeSlowReading())
     if (this.#jobs.error) notices.push(`The jobs cannot be read: ${this.#jobs.error}`)
-    else if (this.#isStale(this.#jobs.ageMs, STALE_MARGIN_MS.jobs))
-      notices.push('The jobs are still loading.')
+    else if (this.#jobs.readAt === undefined) notices.push('The jobs are still loading.')
     if (this.#locks.rows.length >= MAX_LOCKS) notices.push(describeLimit(MAX_LOCKS, 'lock'))
     if (this.#jobs.rows.length >= MAX_JOBS) notices.push(describeLimit(MAX_JOBS, 'job'))
     return notices
@@ -189,17 +195,19 @@ export class SnapshotSource {
 function splitIntoTables(
   queues: readonly LockRow[],
   jobs: readonly JobRow[],
-): { locks: LockRow[]; jobs: JobRow[]; elections: LockRow[] } {
+): { locks: LockRow[]; jobs: JobRow[]; elections: LockRow[]; runs: ReadonlyMap<string, LockRow> } {
   const jobKeys = new Set(jobs.map(({ key }) => key))
   const runs = new Map(
-    queues
-      .filter(({ key, isJobRun }) => isJobRun && jobKeys.has(key))
-      .map(({ key, status }) => [key, status]),
+    queues.filter(({ key, isJobRun }) => isJobRun && jobKeys.has(key)).map((run) => [run.key, run]),
   )
   return {
     locks: queues.filter(({ key, kind }) => kind !== 'election' && !runs.has(key)),
-    jobs: jobs.map((job) => ({ ...job, status: getWorseStatus(job.status, runs.get(job.key)) })),
+    jobs: jobs.map((job) => ({
+      ...job,
+      status: getWorseStatus(job.status, runs.get(job.key)?.status),
+    })),
     elections: queues.filter(({ kind }) => kind === 'election'),
+    runs,
   }
 }
 

@@ -28,6 +28,23 @@ export function quoteForShell(text: string): string | undefined {
   return PLAIN_PATTERN.test(text) ? text : `"${text}"`
 }
 
+/** Quotes any printable text for sh, bash, zsh and fish. On Windows, the result is unsafe. */
+export function quoteForPosixShell(text: string): string {
+  // In single quotes, fish interprets a backslash, and PowerShell ends at a typographic quote.
+  return text.replaceAll(/(['\u2018-\u201B\\]+)|[^'\u2018-\u201B\\]+/g, (run, special?: string) =>
+    special ? `"${run.replaceAll('\\', '\\\\')}"` : `'${run}'`,
+  )
+}
+
+/** What a command has in place of a name that cannot be quoted. */
+export const NAME_PLACEHOLDER = 'PUT_NAME_HERE'
+
+/** A lock's name, and the quoted form to use if no quoting suits all shells. */
+export interface CommandName {
+  readonly name: string
+  readonly quotedName?: string | undefined
+}
+
 /**
  * Formats `holdfast COMMAND NAME OPTIONS --url URL`. A name or a URL that cannot be quoted is
  * replaced with a placeholder, which the operator fills in.
@@ -37,12 +54,12 @@ export function quoteForShell(text: string): string | undefined {
  */
 export function formatCommand(
   command: string,
-  name: string,
+  { name, quotedName = NAME_PLACEHOLDER }: CommandName,
   url: string | undefined,
   options = '',
 ): string {
-  const argument = quoteForShell(name) ?? 'PUT_NAME_HERE'
-  const flags = url === undefined ? options : `${options} --url ${quoteUrl(url)}`
+  const argument = quoteForShell(name) ?? quotedName
+  const flags = url === undefined ? options : `${options} --url ${quoteUrl(url) ?? 'PUT_URL_HERE'}`
   // A name that looks like an option must come last, after `--`.
   return name.startsWith('-')
     ? `holdfast ${command}${flags} -- ${argument}`
@@ -50,7 +67,7 @@ export function formatCommand(
 }
 
 /** Also accepts `&`, which separates the parameters. A URL comes from the operator, not a visitor. */
-function quoteUrl(url: string): string {
-  if (quoteForShell(url.replaceAll('&', '?')) === undefined) return 'PUT_URL_HERE'
+export function quoteUrl(url: string): string | undefined {
+  if (quoteForShell(url.replaceAll('&', '?')) === undefined) return undefined
   return quoteForShell(url) ?? `"${url}"`
 }

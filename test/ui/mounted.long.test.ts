@@ -128,11 +128,14 @@ test.each<[string, typeof requestHttp1, (dashboard: Dashboard) => Server | Promi
     )
   expect(await release(lease.fencingToken, true)).toEqual({
     status: 200,
-    text: '{"released":true}',
+    text: '{"outcome":"done"}',
   })
   const { fencingToken } = await locks.acquire('a b')
-  expect(await release(fencingToken, false)).toEqual({ status: 200, text: '{"released":true}' })
-  expect(await release(fencingToken, false)).toEqual({ status: 200, text: '{"released":false}' })
+  expect(await release(fencingToken, false)).toEqual({ status: 200, text: '{"outcome":"done"}' })
+  expect(await release(fencingToken, false)).toEqual({
+    status: 200,
+    text: '{"outcome":"needless"}',
+  })
   await locks.close()
 })
 
@@ -243,8 +246,8 @@ test.for(['lock', 'semaphore'] as const)(
 
     const remove = async (target: string) => (await dashboard(new Request(target, POST))).json()
     expect(await remove(endpoint + holder.fencingToken)).toEqual({ outcome: 'holding' })
-    expect(await remove(url)).toEqual({ outcome: 'removed' })
-    expect(await remove(url)).toEqual({ outcome: 'missing' })
+    expect(await remove(url)).toEqual({ outcome: 'done' })
+    expect(await remove(url)).toEqual({ outcome: 'needless' })
     expect(await outcome).toMatchObject({ code: 'FORCE_RELEASED' })
     expect((await locks.admin.inspect('a b', { kind }))?.holders).toHaveLength(1)
   },

@@ -123,8 +123,9 @@ test.each([
 test('a slow first connection is not taken for a slow reading', async () => {
   const { network, counts, read, readAfter } = setUp()
   network.inspectMs = 1500
-  expect((await read()).notices).toEqual([])
-  await readAfter(1000)
+  await read()
+  network.inspectMs = 0
+  expect(await readAfter(2000)).toMatchObject({ ageMs: 0, notices: [] })
   expect(counts.lists).toBe(2)
 })
 
@@ -136,7 +137,7 @@ test.each([0, 1])(
     Object.assign(network, { listMs: DAY_MS, inspectMs: DAY_MS })
     for (let poll = 0; poll < 30; poll += 1) await readAfter(10_000)
     expect((await read()).error).toContain('did not respond')
-    expect(counts.lists).toBe(2 * count)
+    expect(counts.lists).toBe(count)
     Object.assign(network, { listMs: 0, inspectMs: 0 })
     // The last ping has to time out first.
     expect(await readAfter(61_000)).toMatchObject({ error: undefined, notices: [] })
@@ -153,6 +154,79 @@ test('after many fast readings, one slow reading causes no long pause, but the s
   expect((await readAfter(3000)).nextReadInMs).toBeGreaterThan(30_000)
 })
 
+test.each([
+  ['before a reading', { inspectMs: 4000 }, 5],
+  ['in the second reading', { listMs: 4000 }, 1],
+])('a stall %s costs one reading, also on a new dashboard', async (_when, stall, stallCount) => {
+  const { time, network, counts, read, readAfter } = setUp()
+  await read()
+  for (let count = 0; count < stallCount; count += 1) {
+    Object.assign(network, stall)
+    await readAfter(1000)
+    Object.assign(network, { inspectMs: 0, listMs: 0 })
+    await time.advance(3000)
+    const before = counts.lists
+    expect(await readAfter(1000)).toMatchObject({ ageMs: 0, notices: [] })
+    expect(counts.lists).toBeGreaterThan(before)
+  }
+})
+
+test('after a stall, no reading precedes the renewals that it has delayed', async () => {
+  const time = simulatedTime()
+  const backend = memoryBackend({ clocks: time.runtime() })
+  let stall: Promise<void> | undefined
+  /** The server serves its clients one after the other, `lagMs` after the end of the stall. */
+  const connectWithLag = (lagMs: number) => {
+    const runtime = time.runtime()
+    const waitForServer = async () => stall?.then(() => sleepFor(runtime, lagMs))
+    const stalling: Backend = Object.assign(Object.create(null) as Backend, {
+      kind: 'stalling',
+      execute: (commands: Parameters<Backend['execute']>[0]) =>
+        commands.map((command) => waitForServer().then(() => backend.execute([command])[0])),
+      list: backend.list.bind(backend),
+      subscribe: () => () => {},
+      diagnose: async () => [],
+      close: async () => {},
+    })
+    return connect(stalling, { runtime, ttl: '15s' })
+  }
+  await time.runUntilSettled(connectWithLag(300).acquire('a'))
+  const options = { url: undefined, allowsRelease: false, runtime: time.runtime() }
+  const source = new SnapshotSource(connectWithLag(0).admin, options)
+  const seen = new Set<string>()
+  for (let tick = 0; tick < 120; tick += 1) {
+    // The holder's renewal is due at 5 s, and counts as missed at 7.5 s.
+    if (tick === 45) stall = sleepFor(time.runtime(), 4000).then(() => (stall = undefined))
+    void source.read({}).then(({ locks }) => seen.add(listRows(locks).join()))
+    await time.advance(100)
+  }
+  expect([...seen]).toEqual(['a held'])
+})
+
+test('a lock that blocks a caller comes before mere warnings, and equal rows keep their order', async () => {
+  const { time, peer, createProcess, readAfter } = setUp()
+  const leases = await Promise.all(
+    Array.from({ length: 300 }, (_, index) => peer.acquire(`tenant:${100 + index}`)),
+  )
+  await time.advance(70_000)
+  const { locks, kill } = createProcess('db-1')
+  await locks.acquire('unrenewed')
+  kill()
+  await peer.acquire('zone')
+  void peer.acquire('zone')
+  expect(listRows((await readAfter(20_000)).locks).slice(0, 3)).toEqual([
+    'unrenewed not-renewing',
+    'zone held',
+    'tenant:100 long-hold',
+  ])
+  await Promise.all(leases.map((lease) => lease.release()))
+  const [first] = await Promise.all(['x:1', 'x:2'].map((name) => peer.acquire(name)))
+  const before = listRows((await readAfter(1000, { text: 'x:' })).locks)
+  await first!.release()
+  await peer.acquire('x:1')
+  expect(listRows((await readAfter(1000, { text: 'x:' })).locks)).toEqual(before)
+})
+
 test('only a few running jobs are read between two listings', async () => {
   const { peer, counts, readAfter } = setUp()
   for (let index = 0; index < 100; index += 1)
@@ -160,7 +234,8 @@ test('only a few running jobs are read between two listings', async () => {
   await readAfter(1000)
   counts.inspects = 0
   expect(await readAfter(1000)).toMatchObject({ jobs: { count: 100 }, locks: { count: 0 } })
-  expect(counts).toMatchObject({ jobLists: 1, inspects: 40 })
+  // Two for each of 20 jobs, and the ping.
+  expect(counts).toMatchObject({ jobLists: 1, inspects: 41 })
 })
 
 test('the first load shows what needs attention, and the filter leaves nothing else', async () => {
@@ -172,7 +247,7 @@ test('the first load shows what needs attention, and the filter leaves nothing e
   void peer.acquire('wanted')
   for (let count = 0; count < 2; count += 1) void peer.election('leader').acquire()
   const { locks, elections, totals } = await readAfter(70_000, { only: 'problems' })
-  expect(listRows(locks)).toEqual(['hung long-hold', 'wanted long-wait'])
+  expect(listRows(locks)).toEqual(['wanted long-wait', 'hung long-hold'])
   expect(elections.count).toBe(0)
   expect(totals).toMatchObject({
     problemCount: 2,
@@ -230,7 +305,7 @@ test('a slow or failed listing leaves the previous rows unchanged, and says why'
   expect(await readAfter(700_000)).toMatchObject({
     locks,
     readAt,
-    error: 'its response is still pending',
+    ageMs: expect.toSatisfy((ms: number) => ms > 700_000),
   })
   network.isDown = true
   expect(await readAfter(330_000)).toMatchObject({
@@ -296,10 +371,10 @@ test('the commands to copy name the whole lock, and no hostile host', async () =
     kill()
   }
   expect((await readAfter(20_000)).locks.rows.flatMap(({ holders }) => holders)).toMatchObject([
-    { livenessCommand: expect.stringMatching(/^ssh db-1 ps -fp \d+$/) },
+    { livenessCommand: { text: expect.stringMatching(/^ssh db-1 ps -fp \d+$/) } },
     { livenessCommand: undefined },
     { livenessCommand: undefined },
-    { requestCommand: 'holdfast release shop:order:45 --request --url "redis://a b"' },
+    { requestCommand: { text: 'holdfast release shop:order:45 --request --url "redis://a b"' } },
   ])
   // Without an address, the command would ask another server, and say that the lock is free.
   const unnamed = new SnapshotSource(peer.admin, {

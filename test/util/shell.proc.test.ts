@@ -4,7 +4,7 @@ import { mkdtempSync, readdirSync, readFileSync, rmSync, writeFileSync } from 'n
 import { tmpdir } from 'node:os'
 import { delimiter, join } from 'node:path'
 import { afterAll, expect, test } from 'vitest'
-import { formatCommand } from '../../src/util/shell.ts'
+import { formatCommand, quoteForPosixShell } from '../../src/util/shell.ts'
 
 /** The arguments with which each shell reads its input. Bash expands `!` only if it is interactive. */
 const SHELLS = {
@@ -60,8 +60,13 @@ test.for(Object.entries(SHELLS))(
     const home = mkdtempSync(join(root, shell))
     const cwd = mkdtempSync(join(home, 'cwd'))
     const url = 'redis://…@host/0?a=b&c=d'
-    const names = NAMES.filter((name) => !formatCommand('release', name, url).includes('PUT_'))
-    const commands = names.map((name) => formatCommand('release', name, url))
+    const format = (name: string): string => {
+      const quotedName = shell === 'pwsh' ? undefined : quoteForPosixShell(name)
+      return formatCommand('release', { name, quotedName }, url)
+    }
+    const names = NAMES.filter((name) => !format(name).includes('PUT_'))
+    expect(names.length === NAMES.length).toBe(shell !== 'pwsh')
+    const commands = names.map(format)
     const env = {
       PATH: `${root}${delimiter}${process.env['PATH']}`,
       HOME: home,

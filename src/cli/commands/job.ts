@@ -37,6 +37,7 @@ const REASON_OPTION = {
 
 export const jobPause: CliCommand = defineCommand({
   positional: 'NAME',
+  makesChange: true,
   summary: 'pause a job',
   description: [
     'Pause the job NAME until holdfast job resume. Replicas neither start nor retry it, and holdfast run --cron skips it. Only a later holdfast job trigger overrides the pause.',
@@ -59,6 +60,7 @@ export const jobPause: CliCommand = defineCommand({
 
 export const jobResume: CliCommand = defineCommand({
   positional: 'NAME',
+  makesChange: true,
   summary: 'resume a paused job',
   description: [
     'End the pause of the job NAME. The occurrences during the pause are skipped. To catch up on the latest one, use holdfast job trigger.',
@@ -77,6 +79,7 @@ export const jobResume: CliCommand = defineCommand({
 
 export const jobTrigger: CliCommand = defineCommand({
   positional: 'NAME',
+  makesChange: true,
   summary: 'run a job now',
   description: [
     'Ask for one more attempt at the latest occurrence of the job NAME, even if that has succeeded or the job is paused. Then wait until a replica has started it.',
@@ -142,6 +145,7 @@ export const jobTrigger: CliCommand = defineCommand({
 
 export const jobRemove: CliCommand = defineCommand({
   positional: 'NAME',
+  makesChange: true,
   summary: 'delete the records of a job',
   description: [
     'Delete the history of the job NAME, and any pause or pending trigger. Use it for a job that you have removed from the code, which would otherwise be listed as missed. A job that is still started comes back at once, is not paused, and waits for its next occurrence.',

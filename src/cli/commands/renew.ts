@@ -11,6 +11,7 @@ import { TOKEN_OPTION, checkNameIsNotToken, readToken, tokenRejectedError } from
 
 export const renew: CliCommand = defineCommand({
   positional: 'NAME',
+  makesChange: true,
   summary: 'extend a lease by its token',
   description: [
     'Extend the detached lease on NAME, so that it lasts at least --ttl from now. A renewal never shortens a lease, and the token stays the same.',

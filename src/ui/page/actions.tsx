@@ -1,16 +1,12 @@
 /** The buttons that change a lock or a job, and the dialog that confirms them. */
 import type { JSX } from 'preact'
-import type { WaiterRemoval } from '../../admin/statuses.ts'
 import { FORCE_RELEASE_RISK, RELEASE_STEPS } from '../../admin/statuses.ts'
-import type { JobAction, JobRow, LockRow, PageParticipant } from '../api-types.ts'
+import type { ChangeOutcome, JobAction, JobRow, LockRow, PageParticipant } from '../api-types.ts'
 import { CHANGE_REQUEST } from '../api-types.ts'
 import { page, resolveUrl, showFeedback } from './state.ts'
 
-/** Each endpoint sets only its own field. */
-interface Reply {
-  readonly released: boolean
-  readonly outcome: WaiterRemoval
-}
+/** Longer than a release request, with the readings around it. */
+const ACTION_TIMEOUT_MS = 60_000
 
 interface Action {
   readonly label: string
@@ -24,26 +20,34 @@ interface Action {
     readonly hasReason?: boolean
   }
   readonly sending: string
-  readonly failed: string
-  readonly describeResult: (reply: Reply) => string
+  /** Completes "Could not …". */
+  readonly goal: string
+  /** The message for each outcome that the endpoint has. */
+  readonly results: Readonly<Partial<Record<ChangeOutcome, string>>>
 }
 
 const pathsInFlight = new Set<string>()
 /** The action of the open dialog. It keeps its target, even if the lock gets another holder. */
 let unconfirmed: Action | undefined
 
-async function send({ path, failed, describeResult }: Action, reason: string): Promise<string> {
+/** Returns what has happened, or that this is unknown. */
+async function send({ path, goal, results }: Action, reason: string): Promise<string> {
+  let cause: string
   try {
-    const response = await fetch(
-      resolveUrl(`${path}&${new URLSearchParams({ reason })}`),
-      CHANGE_REQUEST,
-    )
-    return response.ok
-      ? describeResult((await response.json()) as Reply)
-      : `${failed}: ${await response.text()}`
+    const url = resolveUrl(`${path}&${new URLSearchParams({ reason })}`)
+    const signal = AbortSignal.timeout(ACTION_TIMEOUT_MS)
+    const response = await fetch(url, { ...CHANGE_REQUEST, signal })
+    if (response.ok)
+      return results[((await response.json()) as { outcome: ChangeOutcome }).outcome]!
+    // A proxy answers with a whole page.
+    const isPage = response.headers.get('content-type')?.includes('html')
+    cause = isPage ? `status ${response.status}` : await response.text()
+    if (response.status < 500) return `Could not ${goal}: ${cause}`
   } catch {
-    return 'The dashboard is not responding, so the action may or may not have happened.'
+    cause = 'the dashboard is not responding'
   }
+  page.unknownOutcomeAt = Date.now()
+  return `The outcome is unknown: the attempt to ${goal} may have worked, or may still. Check the next reading before you try again. (${cause})`
 }
 
 async function perform(action: Action, reason = ''): Promise<void> {
@@ -61,10 +65,10 @@ function setUnconfirmed(action: Action | undefined): void {
 }
 
 function ActionButton(action: Action): JSX.Element {
-  const isInFlight = pathsInFlight.has(action.path)
+  const isDisabled = pathsInFlight.has(action.path) || page.staleness !== undefined
   const start = ({ detail: clickCount }: MouseEvent): void => {
     // The second half of a double click could hit the button of the next holder.
-    if (isInFlight || clickCount > 1) return
+    if (isDisabled || clickCount > 1) return
     if (action.dialog) setUnconfirmed(action)
     else void perform(action)
   }
@@ -73,7 +77,7 @@ function ActionButton(action: Action): JSX.Element {
     <button
       type="button"
       data-danger={action.isDangerous}
-      aria-disabled={isInFlight}
+      aria-disabled={isDisabled}
       onClick={start}
     >
       {action.label}
@@ -104,6 +108,7 @@ export function ConfirmationDialog(): JSX.Element | null {
       >
         <h2 id="question">{title}</h2>
         <p>{text}</p>
+        <p class="banner critical">{page.staleness}</p>
         {hasReason && (
           <label>
             Reason (optional) <input />
@@ -116,7 +121,7 @@ export function ConfirmationDialog(): JSX.Element | null {
           >
             Cancel
           </button>
-          <button type="submit" data-danger={action.isDangerous}>
+          <button type="submit" data-danger={action.isDangerous} disabled={Boolean(page.staleness)}>
             {button}
           </button>
         </div>
@@ -134,8 +139,12 @@ export function ReleaseButtons({ lock, holder }: HolderProps): JSX.Element {
   const { name, exactName, kind } = lock
   const { displayName, fencingToken, canRequestRelease, mayHang } = holder
   const path = `release?${new URLSearchParams({ name: exactName, kind, fencingToken })}`
-  const done = `${displayName} no longer holds ${name}.`
-  const failed = `Could not release ${name}`
+  const goal = `release ${name}`
+  const results = {
+    done: `${displayName} no longer holds ${name}.`,
+    needless: `That hold of ${name} had already ended.`,
+    holding: `${name} was not released within 10 s. Its holder may not listen for release requests.`,
+  }
   return (
     <>
       {mayHang && (
@@ -148,13 +157,9 @@ export function ReleaseButtons({ lock, holder }: HolderProps): JSX.Element {
           <ActionButton
             label="Request release"
             path={`${path}&request=true`}
-            sending="Requested. The holder may finish its work first."
-            failed={failed}
-            describeResult={({ released }) =>
-              released
-                ? done
-                : `${name} was not released within 10 s. Its holder may not listen for release requests.`
-            }
+            sending="Requesting… The holder may finish its work first."
+            goal={goal}
+            results={results}
           />
         )}
         <ActionButton
@@ -167,10 +172,8 @@ export function ReleaseButtons({ lock, holder }: HolderProps): JSX.Element {
             button: 'Force-release the lock',
           }}
           sending="Force-releasing…"
-          failed={failed}
-          describeResult={({ released }) =>
-            released ? done : `That hold of ${name} had already ended.`
-          }
+          goal={goal}
+          results={results}
         />
       </div>
     </>
@@ -185,11 +188,6 @@ export interface WaiterProps {
 export function RemoveWaiterButton({ lock, waiter }: WaiterProps): JSX.Element {
   const { name, exactName, kind } = lock
   const { displayName, fencingToken } = waiter
-  const results = {
-    removed: `Removed the waiter from ${name}. Check again before you remove another.`,
-    holding: `That waiter holds ${name} by now, so nothing was changed.`,
-    missing: `That waiter had already left the queue of ${name}.`,
-  }
   return (
     <div class="actions">
       <ActionButton
@@ -201,8 +199,12 @@ export function RemoveWaiterButton({ lock, waiter }: WaiterProps): JSX.Element {
           button: 'Remove the waiter',
         }}
         sending="Removing…"
-        failed={`Could not remove the waiter from ${name}`}
-        describeResult={({ outcome }) => results[outcome]}
+        goal={`remove the waiter from ${name}`}
+        results={{
+          done: `Removed the waiter from ${name}. Check again before you remove another.`,
+          holding: `That waiter holds ${name} by now, so nothing was changed.`,
+          needless: `That waiter had already left the queue of ${name}.`,
+        }}
       />
     </div>
   )
@@ -210,17 +212,17 @@ export function RemoveWaiterButton({ lock, waiter }: WaiterProps): JSX.Element {
 
 export function JobButtons({ job }: { readonly job: JobRow }): JSX.Element {
   const { name, exactName, pause } = job
-  const describe = (action: JobAction, done: string): Omit<Action, 'label'> => ({
+  const describe = (action: JobAction, results: Action['results']): Omit<Action, 'label'> => ({
     path: `job-action?${new URLSearchParams({ name: exactName, action })}`,
     sending: 'Sending…',
-    failed: `Could not ${action} ${name}`,
-    describeResult: () => done,
+    goal: `${action} ${name}`,
+    results,
   })
   return (
     <div class="actions">
       <ActionButton
         label="Run now"
-        {...describe('trigger', `Triggered ${name}.`)}
+        {...describe('trigger', { done: `Triggered ${name}.` })}
         dialog={{
           title: `Run ${name} now?`,
           text: 'This repeats the latest occurrence, even if it has succeeded or the job is paused.',
@@ -229,11 +231,17 @@ export function JobButtons({ job }: { readonly job: JobRow }): JSX.Element {
         }}
       />
       {pause ? (
-        <ActionButton label="Resume" {...describe('resume', `Resumed ${name}.`)} />
+        <ActionButton
+          label="Resume"
+          {...describe('resume', { done: `Resumed ${name}.`, needless: `${name} was not paused.` })}
+        />
       ) : (
         <ActionButton
           label="Pause"
-          {...describe('pause', `Paused ${name}.`)}
+          {...describe('pause', {
+            done: `Paused ${name}.`,
+            needless: `${name} was already paused.`,
+          })}
           dialog={{
             title: `Pause ${name}?`,
             text: 'No scheduled run starts until the job is resumed. A run in progress continues.',

@@ -2,59 +2,19 @@
 import type { JSX } from 'preact'
 import { render } from 'preact'
 import { formatElapsed } from '../../util/format.ts'
-import type { DashboardSnapshot } from '../api-types.ts'
 import { POLL_INTERVAL_MS } from '../api-types.ts'
 import { LOGO_DATA_URL } from '../icon.ts'
 import { ConfirmationDialog } from './actions.tsx'
 import { Detail } from './detail.tsx'
 import { handleShortcut } from './keyboard.ts'
 import { Overview } from './overview.tsx'
-import { getQuery, navigate, page, resolveUrl, showFeedback } from './state.ts'
-
-const REQUEST_TIMEOUT_MS = 10_000
-/** A hidden page still polls, because its tab shows the number of problems. */
-const HIDDEN_POLL_INTERVAL_MS = 15_000
-/** Updates pause for this long after the pointer moves in a table, so that a click hits its row. */
-const AIM_MS = 2000
-
-let snapshot: DashboardSnapshot | undefined
-let error: string | undefined
-let nextReadInMs = 0
-let aimedAt = -Infinity
-let requestCount = 0
-let pollTimer: ReturnType<typeof setTimeout> | undefined
-
-async function fetchSnapshot(): Promise<DashboardSnapshot> {
-  const signal = AbortSignal.timeout(REQUEST_TIMEOUT_MS)
-  const response = await fetch(resolveUrl(`data${location.search}`), { signal })
-  if (!response.ok) throw new Error(`status ${response.status}`)
-  return (await response.json()) as DashboardSnapshot
-}
-
-async function refresh({ isPoll = false } = {}): Promise<void> {
-  clearTimeout(pollTimer)
-  const requestNumber = (requestCount += 1)
-  const [reply] = await Promise.allSettled([fetchSnapshot()])
-  // A late reply would undo a newer search, or the result of an action.
-  if (requestNumber !== requestCount) return
-  const delayMs = document.hidden ? HIDDEN_POLL_INTERVAL_MS : POLL_INTERVAL_MS
-  pollTimer = setTimeout(() => void refresh({ isPoll: true }), delayMs)
-  if (isPoll && performance.now() - aimedAt < AIM_MS) return
-  if (reply.status === 'fulfilled') {
-    snapshot = reply.value
-    page.readAt = snapshot.readAt ?? 0
-    nextReadInMs = snapshot.nextReadInMs
-    error = snapshot.error && `The lock server cannot be read: ${snapshot.error}`
-  } else {
-    nextReadInMs = 0
-    error = `The dashboard is not responding (${(reply.reason as Error).message}). Check that its process is running, and that you are still signed in.`
-  }
-  draw()
-}
+import { describeStaleness, getAgeMs, handlePointerMove, refresh } from './poller.ts'
+import { getQuery, handleHistoryMove, navigate, page, showFeedback } from './state.ts'
 
 function App(): JSX.Element {
+  const { snapshot, staleness, feedback } = page
   const { text = '', open } = getQuery()
-  const time = page.readAt > 0 && new Date(page.readAt).toTimeString().slice(0, 8)
+  const time = snapshot?.readAt && new Date(snapshot.readAt).toTimeString().slice(0, 8)
   return (
     <>
       <header>
@@ -66,38 +26,41 @@ function App(): JSX.Element {
         <input
           type="search"
           aria-label="Search"
-          placeholder="Search name, host, label or status"
+          placeholder="Search name, host, status or error"
           value={text}
           onInput={({ currentTarget }) => navigate({ text: currentTarget.value })}
         />
       </header>
-      <main class={error && 'stale'}>
-        {error && (
-          <div role="alert" class="banner critical">
-            <h2>{time ? `No update since ${time}` : 'Not connected'}</h2>
-            <p>{error}</p>
-            <p>
-              This page tries again in {formatElapsed(Math.max(nextReadInMs, POLL_INTERVAL_MS))}.
-            </p>
-          </div>
-        )}
-        {snapshot && time ? (
+      <main>
+        {time ? (
           <Overview {...snapshot} />
         ) : (
           <p class="card empty">Reading locks, jobs and elections from the server…</p>
         )}
       </main>
-      {open && time && snapshot?.detail.key && <Detail {...snapshot} />}
+      {open && time && snapshot.detail.key && <Detail {...snapshot} />}
       <ConfirmationDialog />
-      {/* Screen readers announce changes only in a live region that already exists. */}
-      <div role="status">
-        {page.feedback && (
-          <p class="toast">
-            {page.feedback}
-            <button type="button" onClick={() => showFeedback('')}>
-              Dismiss
-            </button>
-          </p>
+      <div class="overlay">
+        {/* Screen readers announce changes only in a live region that already exists. */}
+        <div role="status">
+          {feedback && (
+            <p class="toast">
+              {feedback}
+              <button type="button" onClick={() => showFeedback('')}>
+                Dismiss
+              </button>
+            </p>
+          )}
+        </div>
+        {staleness && (
+          <div role="alert" class="banner critical">
+            <h2>
+              {time ? `No update since ${time}` : 'Not connected'}{' '}
+              {/* A screen reader would repeat the whole alert each second. */}
+              <span aria-hidden="true">{time && `(${formatElapsed(getAgeMs())} ago)`}</span>
+            </h2>
+            <p>{staleness}</p>
+          </div>
         )}
       </div>
     </>
@@ -105,18 +68,28 @@ function App(): JSX.Element {
 }
 
 function draw(): void {
-  const alert = error ? 'No update' : snapshot?.totals.problemCount
+  page.staleness = describeStaleness()
+  const { snapshot, staleness } = page
+  const alert = staleness ? 'No update' : snapshot?.totals.problemCount
   document.title = [alert && `(${alert})`, 'holdfast', snapshot?.server].filter(Boolean).join(' ')
+  document.body.classList.toggle('stale', staleness !== undefined)
   render(<App />, document.getElementById('app')!)
+}
+
+/** The rows also age while no reply arrives. A hidden page is drawn after each of its rare polls. */
+function drawIfVisible(): void {
+  if (!document.hidden) draw()
 }
 
 page.draw = draw
 page.refresh = refresh
 document.addEventListener('keydown', handleShortcut)
-document.addEventListener('pointermove', ({ target }) => {
-  aimedAt = (target as Element).closest('tbody') ? performance.now() : -Infinity
+document.addEventListener('pointermove', handlePointerMove)
+document.addEventListener('visibilitychange', () => {
+  drawIfVisible()
+  void refresh()
 })
-document.addEventListener('visibilitychange', () => void refresh())
-window.addEventListener('popstate', () => void refresh())
+window.addEventListener('popstate', handleHistoryMove)
+setInterval(drawIfVisible, POLL_INTERVAL_MS)
 draw()
 void refresh()

@@ -2,9 +2,10 @@
 import type { ComponentChildren, HTMLAttributes, JSX } from 'preact'
 import type { Status } from '../../admin/statuses.ts'
 import { STATUSES } from '../../admin/statuses.ts'
-import { formatCount } from '../../util/format.ts'
-import type { PageQuery, RowName, WaiterCount } from '../api-types.ts'
-import { buildQueryString, navigate, showFeedback } from './state.ts'
+import { escapeControlChars, formatCount, formatElapsed } from '../../util/format.ts'
+import type { JobRow, PageQuery, RowName, ShellCommand, WaiterCount } from '../api-types.ts'
+import { getAgeMs } from './poller.ts'
+import { buildQueryString, navigate, page, showFeedback } from './state.ts'
 
 export function formatWaiterCount({ waiterCount, mayHaveMoreWaiters }: WaiterCount): string {
   return formatCount(waiterCount) + (mayHaveMoreWaiters ? '+' : '')
@@ -63,14 +64,35 @@ export function Facts({
   )
 }
 
+/** Jobs are read at least twice in this time, unless their listing fails or is slow. */
+const OLD_JOB_READING_MS = 60_000
+
+/** The age of a job's own reading. */
+export function ReadingAge({ job }: { readonly job: JobRow }): JSX.Element {
+  const ageMs = getAgeMs() + (page.snapshot?.readAt ?? 0) - job.readAt
+  return (
+    <small class={ageMs > OLD_JOB_READING_MS ? 'badge warning' : undefined}>
+      read {formatElapsed(ageMs)} ago
+    </small>
+  )
+}
+
 interface CommandProps {
   readonly help: string
-  readonly text: string | undefined
+  readonly command: ShellCommand | undefined
 }
 
 /** A shell command to copy. */
-export function Command({ help, text }: CommandProps): JSX.Element | null {
-  if (!text) return null
+export function Command({ help, command }: CommandProps): JSX.Element | null {
+  if (!command) return null
+  const { text, needsUrlVariable, isPosixOnly } = command
+  if (isPosixOnly && navigator.userAgent.includes('Windows'))
+    return (
+      <small>
+        There is no command to copy, because cmd.exe and PowerShell could run a part of this name.
+        Use <code>holdfast show</code> with your own quotes.
+      </small>
+    )
   const copy = async (): Promise<void> => {
     try {
       await navigator.clipboard.writeText(text)
@@ -84,11 +106,13 @@ export function Command({ help, text }: CommandProps): JSX.Element | null {
     <div>
       <small>{help}</small>
       <div class="command">
-        <code>{text}</code>
+        <code>{escapeControlChars(text)}</code>
         <button type="button" onClick={() => void copy()}>
           Copy
         </button>
       </div>
+      {needsUrlVariable && <small>It needs HOLDFAST_URL to be this server's full URL.</small>}
+      {isPosixOnly && <small>These quotes are only for sh, bash, zsh and fish.</small>}
     </div>
   )
 }

@@ -1,7 +1,7 @@
 /** The detail panel of one lock, job or election. */
 import type { JSX } from 'preact'
 import { FORCE_RELEASE_RISK, RELEASE_STEPS, STATUSES } from '../../admin/statuses.ts'
-import { formatElapsed } from '../../util/format.ts'
+import { escapeControlChars, formatElapsed } from '../../util/format.ts'
 import type { DashboardSnapshot, LockRow } from '../api-types.ts'
 import type { HolderProps, WaiterProps } from './actions.tsx'
 import { ReleaseButtons, RemoveWaiterButton } from './actions.tsx'
@@ -17,12 +17,12 @@ type Permission = Pick<DashboardSnapshot, 'allowsRelease'>
 
 function ReleaseCommands({ holder }: HolderProps): JSX.Element {
   const { mayHang, canRequestRelease, requestCommand, forceCommand } = holder
-  if (!canRequestRelease) return <Command help={FORCE_HELP} text={forceCommand} />
-  if (!mayHang) return <Command help={REQUEST_HELP} text={requestCommand} />
+  if (!canRequestRelease) return <Command help={FORCE_HELP} command={forceCommand} />
+  if (!mayHang) return <Command help={REQUEST_HELP} command={requestCommand} />
   return (
     <>
-      <Command help={RELEASE_STEPS.request} text={requestCommand} />
-      <Command help={RELEASE_STEPS.force} text={forceCommand} />
+      <Command help={RELEASE_STEPS.request} command={requestCommand} />
+      <Command help={RELEASE_STEPS.force} command={forceCommand} />
     </>
   )
 }
@@ -51,7 +51,10 @@ function Holder({ lock, holder, allowsRelease }: HolderProps & Permission): JSX.
     <section>
       <h3>Holder {lock.holderCount > 1 && <Badge status={holder.status} />}</h3>
       <Facts facts={facts} />
-      <Command help="Check whether the process is still running:" text={holder.livenessCommand} />
+      <Command
+        help="Check whether the process is still running:"
+        command={holder.livenessCommand}
+      />
       {/* Removing a waiter ends a deadlock, and leaves no holder working without its lock. */}
       {lock.status !== 'deadlock' && <Release lock={lock} holder={holder} />}
     </section>
@@ -72,7 +75,7 @@ function DeadlockedWaiter({ lock, waiter, allowsRelease }: WaiterProps & Permiss
       {allowsRelease ? (
         <RemoveWaiterButton lock={lock} waiter={waiter} />
       ) : (
-        <Command help={REMOVE_HELP} text={waiter.forceCommand} />
+        <Command help={REMOVE_HELP} command={waiter.forceCommand} />
       )}
     </section>
   )
@@ -129,21 +132,17 @@ function LockDetail({ lock, allowsRelease }: { readonly lock: LockRow } & Permis
 const focusPanel = (panel: HTMLElement | null): void => panel?.focus({ preventScroll: true })
 
 export function Detail({
-  detail: { key, lock, job },
+  detail: { key = '', lock, job },
   allowsRelease,
 }: DashboardSnapshot): JSX.Element {
   const row = job ?? lock
+  const name = row?.name ?? escapeControlChars(key.slice(key.indexOf(' ') + 1))
   return (
     <aside key={key} aria-label="Details" tabIndex={-1} ref={focusPanel}>
       <div class="head">
         <h2>
-          {row ? (
-            <>
-              <bdi>{row.name}</bdi> <Badge status={row.status} />
-            </>
-          ) : (
-            'Not listed'
-          )}
+          <bdi>{name}</bdi>{' '}
+          {row ? <Badge status={row.status} /> : <span class="count">Not listed</span>}
         </h2>
         <button type="button" onClick={closeDetailPanel}>
           Close

@@ -4,9 +4,11 @@ import { MINUTE_MS } from '../../util/time-units.ts'
 import type { PageJobAttempt, PageJobOperation } from '../api-types.ts'
 import { page } from './state.ts'
 
+const getReadAt = (): number => page.snapshot?.readAt ?? 0
+
 /** Formats the time of a past event. It is in the future if a clock is wrong. */
 export function formatAge(at: number): string {
-  const ageMs = page.readAt - at
+  const ageMs = getReadAt() - at
   return ageMs > -MINUTE_MS
     ? `${formatElapsed(ageMs)} ago`
     : `${formatElapsed(-ageMs)} in the future`
@@ -19,7 +21,7 @@ export function formatAge(at: number): string {
 export function formatDayAndTime(at: number): string {
   const date = new Date(at)
   const time = date.toTimeString().slice(0, 5)
-  if (date.toDateString() === new Date(page.readAt).toDateString()) return time
+  if (date.toDateString() === new Date(getReadAt()).toDateString()) return time
   return `${date.toLocaleDateString('en', { month: 'short', day: 'numeric' })}, ${time}`
 }
 
@@ -36,5 +38,5 @@ export function describeOperation({ requestedAt, owner, reason }: PageJobOperati
 
 /** Formats the time until a planned event. */
 export function formatPlanned(at: number): string {
-  return at > page.readAt ? `in ${formatElapsed(at - page.readAt)}` : 'now'
+  return at > getReadAt() ? `in ${formatElapsed(at - getReadAt())}` : 'now'
 }

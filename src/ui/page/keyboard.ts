@@ -16,9 +16,12 @@ const SHORTCUTS: Readonly<Record<string, () => void>> = {
 }
 
 export function handleShortcut(event: KeyboardEvent): void {
-  const act = SHORTCUTS[event.key]
+  const search = document.querySelector<HTMLElement>('header input:focus')
+  // An input method uses these keys to finish a word.
+  const leavesSearch = /^(?:Escape|Enter)$/.test(event.key) && !event.isComposing
+  const act = search ? leavesSearch && (() => search.blur()) : SHORTCUTS[event.key]
   const hasModifier = event.ctrlKey || event.metaKey || event.altKey
-  if (!act || hasModifier || document.querySelector('dialog[open], input:focus')) return
+  if (!act || hasModifier || document.querySelector('dialog[open]')) return
   event.preventDefault()
   act()
 }

@@ -6,7 +6,7 @@ import { MINUTE_MS } from '../../util/time-units.ts'
 import type { DashboardSnapshot, JobRow, LockRow, Row } from '../api-types.ts'
 import { DEFAULT_ORDER } from '../api-types.ts'
 import { JobButtons } from './actions.tsx'
-import { Badge, Command, Link, RowLink, formatWaiterCount } from './components.tsx'
+import { Badge, Command, Link, ReadingAge, RowLink, formatWaiterCount } from './components.tsx'
 import { formatAge, formatPlanned, formatRunTime } from './job-text.ts'
 import { getQuery } from './state.ts'
 import type { Column } from './table.tsx'
@@ -100,7 +100,14 @@ const ELECTION_COLUMNS: Column<LockRow>[] = [
 ]
 const JOB_COLUMNS: Column<JobRow>[] = [
   { label: 'Name', order: 'name', render: (row) => withNote(<RowLink row={row} />, row.schedule) },
-  STATUS,
+  {
+    ...STATUS,
+    render: (row) => (
+      <>
+        <Badge status={row.status} /> <ReadingAge job={row} />
+      </>
+    ),
+  },
   {
     label: 'Last success',
     order: '-success',
@@ -154,7 +161,7 @@ export function Overview(snapshot: DashboardSnapshot): JSX.Element {
       <Totals {...totals} />
       <Table table="locks" title="Locks" columns={getLockColumns(totals.oldestHoldMs)} {...locks}>
         <p>This reading found no lock. A short hold can begin and end between two readings.</p>
-        <Command help="To see a lock here, run:" text={demoCommand} />
+        <Command help="To see a lock here, run:" command={demoCommand} />
       </Table>
       {snapshot.listingCaveat && <p class="banner normal">{snapshot.listingCaveat}</p>}
       <Table table="jobs" title="Jobs" columns={jobColumns} {...jobs}>

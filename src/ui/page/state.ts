@@ -1,9 +1,13 @@
 /** What the whole page shares. The view is kept in the URL, so that links and "back" work. */
-import type { PageQuery } from '../api-types.ts'
+import type { DashboardSnapshot, PageQuery } from '../api-types.ts'
 
 export const page = {
-  /** When the server was read. Nothing is extrapolated, or a cached lease would seem to run out. */
-  readAt: 0,
+  /** Nothing in it is extrapolated, or a cached lease would seem to run out. */
+  snapshot: undefined as DashboardSnapshot | undefined,
+  /** Why the snapshot may no longer be true. While it is set, the page is gray, and changes nothing. */
+  staleness: undefined as string | undefined,
+  /** When an action last ended without a known outcome, by the browser's clock. */
+  unknownOutcomeAt: -Infinity,
   /** The result of the last action. */
   feedback: '',
   draw: (): void => {},
@@ -22,8 +26,23 @@ export function buildQueryString(changes: PageQuery): string {
   return `?${new URLSearchParams(params.filter(([, value]) => value))}`
 }
 
+/** Set from the closing of the panel until the browser has gone back. */
+let isGoingBack = false
+
+/** Opening the panel adds one step to the history, and closing it takes that step back. */
 export function navigate(changes: PageQuery): void {
-  history[changes.open ? 'pushState' : 'replaceState'](null, '', buildQueryString(changes))
+  if (isGoingBack) return
+  const query = buildQueryString(changes)
+  // The state of that step is the view before it.
+  if (changes.open && !getQuery().open) history.pushState(buildQueryString({}), '', query)
+  else if (history.state === query) isGoingBack = true
+  else history.replaceState(history.state, '', query)
+  if (isGoingBack) history.back()
+  else handleHistoryMove()
+}
+
+export function handleHistoryMove(): void {
+  isGoingBack = false
   showFeedback('')
   void page.refresh()
 }
