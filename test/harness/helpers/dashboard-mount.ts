@@ -65,7 +65,7 @@ async function findServed(port: number, path: string): Promise<string[]> {
   for (const [{ method, headers, body }, rest, reply] of [
     [READ_REQUEST, '', '?asset=app.js'],
     [READ_REQUEST, '/data', '"allowsRelease"'],
-    [CHANGE_REQUEST, '/release?name=a&kind=lock&fencingToken=1&request=false', '"released"'],
+    [CHANGE_REQUEST, '/release?name=a&kind=lock&fencingToken=1&request=false', '"outcome"'],
   ] as const) {
     const options = { host: '127.0.0.1', port, method, path: path + rest, headers, agent: false }
     const [response] = await once(request(options).end(body), 'response')
