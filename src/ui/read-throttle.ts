@@ -8,7 +8,8 @@ const PAUSE_FACTOR = 10
 const MIN_PAUSE_MS = 0.9 * POLL_INTERVAL_MS
 /**
  * Fast readings pause for longer than they must, and up to this much of the surplus shortens a
- * later pause. A stall in the middle of a reading then does not freeze the page during an incident.
+ * later pause. A new dashboard starts with all of it. A stall in the middle of a reading then does
+ * not freeze the page during an incident.
  */
 const MAX_CREDIT_MS = 60_000
 /** A slower ping means that the server has stalled. */
@@ -39,8 +40,7 @@ export class ReadThrottle {
   readonly #reader: Reader
   #isReachable = true
   #pausedUntil = -Infinity
-  /** Unset until a reading has shown whether this server is fast. */
-  #creditMs: number | undefined
+  #creditMs = MAX_CREDIT_MS
   #pending: Promise<void> | undefined
 
   constructor(runtime: Runtime, reader: Reader) {
@@ -74,9 +74,7 @@ export class ReadThrottle {
     if (!this.#isReachable) return 0
     const hasStalled = !wasReachable || this.#runtime.monotonicMs() - pingedAt > STALL_MS
     if (hasStalled) await sleepFor(this.#runtime, CATCH_UP_MS)
-    // The first ping also loads the driver and logs in, which would make a reading look slow.
-    const isPingLoad = !hasStalled && this.#creditMs !== undefined
-    const startedAt = isPingLoad ? pingedAt : this.#runtime.monotonicMs()
+    const startedAt = hasStalled ? this.#runtime.monotonicMs() : pingedAt
     const hasSucceeded = await this.#reader.read()
     const readMs = this.#runtime.monotonicMs() - startedAt
     this.#isReachable = hasSucceeded || (await this.#reader.ping())
@@ -84,9 +82,7 @@ export class ReadThrottle {
   }
 
   async #readAndPause(): Promise<void> {
-    const costMs = PAUSE_FACTOR * (await this.#timeReading())
-    this.#creditMs ??= costMs < MIN_PAUSE_MS ? MAX_CREDIT_MS : 0
-    const owedMs = costMs - this.#creditMs
+    const owedMs = PAUSE_FACTOR * (await this.#timeReading()) - this.#creditMs
     this.pauseMs = Math.max(MIN_PAUSE_MS, owedMs)
     this.#creditMs = Math.min(MAX_CREDIT_MS, this.pauseMs - owedMs)
     this.#pausedUntil = this.#runtime.monotonicMs() + this.pauseMs

@@ -25,7 +25,10 @@ interface TableRules<R> {
 }
 
 const LOCK_RULES: TableRules<LockRow> = {
-  getSearchTerms: ({ holders }) => holders.map(({ status }) => STATUSES[status].label),
+  getSearchTerms: ({ holders, waitsFor }) => [
+    holders.map(({ status }) => STATUSES[status].label),
+    waitsFor.map(({ name }) => `waits for ${name}`),
+  ],
   sortKeys: {
     name: (row) => row.name,
     holder: (row) => row.holders[0]?.process,
@@ -83,6 +86,7 @@ export function selectJobs(
   const getSearchTerms = (job: JobRow): unknown[] => [
     'job',
     describeNextStep(job, () => ''),
+    job.attempts.map(({ failure }) => (failure === undefined ? 'Succeeded' : 'Failed')),
     runs.get(job.key),
   ]
   return selectRows('jobs', all, { getSearchTerms, sortKeys: JOB_SORT_KEYS }, query)
@@ -98,11 +102,11 @@ function selectRows<R extends Row>(
   // The order comes from a URL, so it must not select an inherited property.
   const getKey = new Map(Object.entries(sortKeys)).get(order.replace('-', '')) ?? getRank
   const sign = order.startsWith('-') ? -1 : 1
-  const search = text.trim().toLowerCase()
+  const search = normalize(text.trim())
   const getText = (row: R): string =>
     collectTexts([row, STATUSES[row.status].label, getSearchTerms(row)])
+      .map(normalize)
       .join('\n')
-      .toLowerCase()
   const matches = rows
     .filter((row) => only !== 'problems' || needsAttention(row.status))
     .filter((row) => search === '' || getText(row).includes(search))
@@ -116,6 +120,11 @@ function selectRows<R extends Row>(
     count: matches.length,
     isEmpty: rows.length === 0,
   }
+}
+
+/** A browser shows several spaces as one. */
+function normalize(text: string): string {
+  return text.toLowerCase().replaceAll(/\s+/g, ' ')
 }
 
 function compare(a: string | number = '', b: string | number = ''): number {

@@ -93,6 +93,20 @@ describe.skipIf(isMissing)('old data looks old', () => {
     expect(await page.getByRole('alert').innerText()).toMatch(/No update since .*\(1m \d\ds ago\)/)
   })
 
+  test('but its age alone disables no button, and a panel shows only its own lock', async () => {
+    const { locks, address } = await setUp()
+    for (const name of ['first', 'second']) await locks.acquire(name)
+    const page = await openPage(`${address}?open=lock+first`)
+    await findButton(page, 'Force release…').waitFor()
+    const json = await (await fetch(`${address}data?open=lock+first`)).json()
+    const paused = { ...json, ageMs: 20_000, nextReadInMs: 20_000 }
+    await page.route('**/data*', (route) => route.fulfill({ json: paused }))
+    await page.getByRole('alert').getByText('Readings are slow').waitFor()
+    expect(await findButton(page, 'Force release…').isEnabled()).toBe(true)
+    await findRow(page, 'second').getByRole('link').click()
+    expect(await page.locator('aside').innerText()).toMatch(/^second Loading\s+Close$/)
+  })
+
   test("a job's row and panel show the age of their own reading", async () => {
     const { locks, address } = await setUp()
     await locks.job('report', { cron: '@yearly' }, () => {}).run()
@@ -145,6 +159,17 @@ describe.skipIf(isMissing)('an action', () => {
     expect(await findButton(page, 'Request release').isEnabled()).toBe(false)
     await page.unroute('**/data*')
     await page.getByRole('alert').waitFor({ state: 'detached' })
+  })
+
+  test('is abandoned with the back button', async () => {
+    const { locks, address } = await setUp()
+    await locks.acquire('pay')
+    const page = await openPage(address)
+    await findRow(page, 'pay').click()
+    await findButton(page, 'Force release…').click()
+    await page.goBack()
+    await page.locator('dialog').waitFor({ state: 'detached' })
+    expect((await locks.admin.inspect('pay'))?.holders).toHaveLength(1)
   })
 
   test('says that a hold had ended before its release was requested', async () => {

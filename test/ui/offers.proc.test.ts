@@ -77,7 +77,7 @@ describe.skipIf(isMissing)('the page', () => {
     const failing = locks.job('export', yearly, () => Promise.reject(new Error('disk full')))
     await expect(failing.run()).rejects.toThrow('disk full')
     await locks.job('report', { cron: '@monthly' }, () => {}).run()
-    await locks.admin.pauseJob('report', { reason: 'provider outage', operator: 'ann' })
+    await locks.admin.pauseJob('report', { reason: 'provider  outage', operator: 'ann' })
     await sandbox.startHolder('sync', '--cron', '@yearly')
     const run = (await locks.admin.inspect('sync'))!.holders[0]!
     const { fencingToken } = await locks.acquire('order')
@@ -87,6 +87,7 @@ describe.skipIf(isMissing)('the page', () => {
       ['disk full', 'export'],
       ['provider outage', 'report'],
       [String(fencingToken), 'order'],
+      ['Failed', 'export'],
       ['@monthly', 'report'],
       ['3 of 8', 'gpu'],
       [String(run.fencingToken), 'sync'],

@@ -55,8 +55,17 @@ function setUp({ listMs = 0, prefix = '', kind = 'observed' } = {}) {
     await time.advance(ms)
     return read(query)
   }
+  /** Uses up the credit of a new dashboard with one slow reading, and waits for the end of its pause. */
+  const spendCredit = async (): Promise<void> => {
+    const before = { ...network }
+    Object.assign(network, { listMs: 7000, inspectMs: 0 })
+    await read()
+    await time.advance(60_000)
+    Object.assign(network, before)
+    Object.assign(counts, { lists: 0, jobLists: 0, inspects: 0 })
+  }
   const peer = createProcess('web-1').locks
-  return { time, network, counts, source, createProcess, peer, read, readAfter }
+  return { spendCredit, time, network, counts, source, createProcess, peer, read, readAfter }
 }
 
 const hang = (): Promise<never> => new Promise(() => {})
@@ -65,7 +74,8 @@ const listRows = ({ rows }: TableData<Row>): string[] =>
 
 test('ten open pages cost as much as one, and a slow listing is requested rarely', async () => {
   const measure = async (pageCount: number) => {
-    const { time, peer, counts, source } = setUp({ listMs: 1000 })
+    const { time, peer, counts, source, spendCredit } = setUp({ listMs: 1000 })
+    await spendCredit()
     await peer.acquire('a')
     for (let second = 0; second < 100; second += 1) {
       for (let page = 0; page < pageCount; page += 1) void source.read({ open: `lock ${page}` })
@@ -90,7 +100,8 @@ test.each([
   { listMs: 4000, failsLate: true },
   { listMs: 200, inspectMs: 500 },
 ])('pages with different views read for at most a tenth of the time: %o', async (conditions) => {
-  const { time, peer, network, counts, source } = setUp()
+  const { time, peer, network, counts, source, spendCredit } = setUp()
+  await spendCredit()
   void peer.job('sync', { cron: '@monthly' }, hang).run()
   Object.assign(network, conditions)
   const views: PageQuery[] = [{}, { only: 'problems' }, { open: 'lock sync' }]
@@ -108,7 +119,8 @@ test.each([
   ['redis', 'a database or server of their own'],
   ['postgres', 'a client with a prefix'],
 ])('a slow reading of %s is no error, and shows its age and the remedy', async (kind, remedy) => {
-  const { network, read, readAfter } = setUp({ listMs: 4000, kind })
+  const { network, read, readAfter, spendCredit } = setUp({ listMs: 4000, kind })
+  await spendCredit()
   await read()
   expect(await readAfter(32_000)).toMatchObject({
     error: undefined,
@@ -156,10 +168,9 @@ test('after many fast readings, one slow reading causes no long pause, but the s
 
 test.each([
   ['before a reading', { inspectMs: 4000 }, 5],
-  ['in the second reading', { listMs: 4000 }, 1],
+  ['in the first reading', { listMs: 4000 }, 1],
 ])('a stall %s costs one reading, also on a new dashboard', async (_when, stall, stallCount) => {
-  const { time, network, counts, read, readAfter } = setUp()
-  await read()
+  const { time, network, counts, readAfter } = setUp()
   for (let count = 0; count < stallCount; count += 1) {
     Object.assign(network, stall)
     await readAfter(1000)

@@ -65,7 +65,7 @@ function setUnconfirmed(action: Action | undefined): void {
 }
 
 function ActionButton(action: Action): JSX.Element {
-  const isDisabled = pathsInFlight.has(action.path) || page.staleness !== undefined
+  const isDisabled = pathsInFlight.has(action.path) || Boolean(page.staleness?.blocksActions)
   const start = ({ detail: clickCount }: MouseEvent): void => {
     // The second half of a double click could hit the button of the next holder.
     if (isDisabled || clickCount > 1) return
@@ -108,7 +108,7 @@ export function ConfirmationDialog(): JSX.Element | null {
       >
         <h2 id="question">{title}</h2>
         <p>{text}</p>
-        <p class="banner critical">{page.staleness}</p>
+        <p class="banner critical">{page.staleness?.reason}</p>
         {hasReason && (
           <label>
             Reason (optional) <input />
@@ -121,7 +121,11 @@ export function ConfirmationDialog(): JSX.Element | null {
           >
             Cancel
           </button>
-          <button type="submit" data-danger={action.isDangerous} disabled={Boolean(page.staleness)}>
+          <button
+            type="submit"
+            data-danger={action.isDangerous}
+            disabled={page.staleness?.blocksActions}
+          >
             {button}
           </button>
         </div>

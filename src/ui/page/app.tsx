@@ -8,7 +8,7 @@ import { ConfirmationDialog } from './actions.tsx'
 import { Detail } from './detail.tsx'
 import { handleShortcut } from './keyboard.ts'
 import { Overview } from './overview.tsx'
-import { describeStaleness, getAgeMs, handlePointerMove, refresh } from './poller.ts'
+import { findStaleness, getAgeMs, handlePointerMove, refresh } from './poller.ts'
 import { getQuery, handleHistoryMove, navigate, page, showFeedback } from './state.ts'
 
 function App(): JSX.Element {
@@ -38,7 +38,7 @@ function App(): JSX.Element {
           <p class="card empty">Reading locks, jobs and elections from the server…</p>
         )}
       </main>
-      {open && time && snapshot.detail.key && <Detail {...snapshot} />}
+      {open && time && <Detail rowKey={open} snapshot={snapshot} />}
       <ConfirmationDialog />
       <div class="overlay">
         {/* Screen readers announce changes only in a live region that already exists. */}
@@ -59,7 +59,7 @@ function App(): JSX.Element {
               {/* A screen reader would repeat the whole alert each second. */}
               <span aria-hidden="true">{time && `(${formatElapsed(getAgeMs())} ago)`}</span>
             </h2>
-            <p>{staleness}</p>
+            <p>{staleness.reason}</p>
           </div>
         )}
       </div>
@@ -68,7 +68,7 @@ function App(): JSX.Element {
 }
 
 function draw(): void {
-  page.staleness = describeStaleness()
+  page.staleness = findStaleness()
   const { snapshot, staleness } = page
   const alert = staleness ? 'No update' : snapshot?.totals.problemCount
   document.title = [alert && `(${alert})`, 'holdfast', snapshot?.server].filter(Boolean).join(' ')

@@ -131,10 +131,16 @@ function LockDetail({ lock, allowsRelease }: { readonly lock: LockRow } & Permis
 /** Focuses the panel when it opens, so that keyboard navigation continues there. */
 const focusPanel = (panel: HTMLElement | null): void => panel?.focus({ preventScroll: true })
 
-export function Detail({
-  detail: { key = '', lock, job },
-  allowsRelease,
-}: DashboardSnapshot): JSX.Element {
+interface DetailProps {
+  readonly rowKey: string
+  readonly snapshot: DashboardSnapshot
+}
+
+export function Detail({ rowKey: key, snapshot }: DetailProps): JSX.Element {
+  const { detail, allowsRelease } = snapshot
+  // Until the next reply, the snapshot has the row that was open before.
+  const isLoaded = detail.key === key
+  const { lock, job }: Partial<typeof detail> = isLoaded ? detail : {}
   const row = job ?? lock
   const name = row?.name ?? escapeControlChars(key.slice(key.indexOf(' ') + 1))
   return (
@@ -142,7 +148,11 @@ export function Detail({
       <div class="head">
         <h2>
           <bdi>{name}</bdi>{' '}
-          {row ? <Badge status={row.status} /> : <span class="count">Not listed</span>}
+          {row ? (
+            <Badge status={row.status} />
+          ) : (
+            <span class="count">{isLoaded ? 'Not listed' : 'Loading'}</span>
+          )}
         </h2>
         <button type="button" onClick={closeDetailPanel}>
           Close
@@ -151,7 +161,7 @@ export function Detail({
       {row ? (
         <p class={`banner ${STATUSES[row.status].severity}`}>{STATUSES[row.status].explanation}</p>
       ) : (
-        <p>The latest reading has no holder or waiter for this lock.</p>
+        isLoaded && <p>The latest reading has no holder or waiter for this lock.</p>
       )}
       {job && <JobDetail job={job} allowsChanges={allowsRelease} />}
       {lock && <LockDetail lock={lock} allowsRelease={allowsRelease} />}

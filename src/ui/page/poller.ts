@@ -1,6 +1,7 @@
 /** Fetches snapshots, and decides whether the one on the page is stale. */
 import type { DashboardSnapshot } from '../api-types.ts'
 import { POLL_INTERVAL_MS } from '../api-types.ts'
+import type { Staleness } from './state.ts'
 import { page, resolveUrl } from './state.ts'
 
 const REQUEST_TIMEOUT_MS = 10_000
@@ -21,15 +22,19 @@ let pollTimer: ReturnType<typeof setTimeout> | undefined
 
 export const getAgeMs = (): number => Date.now() - localReadAt
 
-/** Says why the rows on the page may no longer be true, or returns `undefined` if they are fresh. */
-export function describeStaleness(): string | undefined {
+/** Returns `undefined` if the rows on the page are fresh, or still loading. */
+export function findStaleness(): Staleness | undefined {
   const { snapshot, unknownOutcomeAt } = page
-  if (error || snapshot?.readAt === undefined) return error
-  if (localReadAt < unknownOutcomeAt) return 'The last action may have changed these rows.'
+  if (error) return { reason: error, blocksActions: true }
+  if (snapshot?.readAt === undefined) return undefined
+  if (localReadAt < unknownOutcomeAt)
+    return { reason: 'The last action may have changed these rows.', blocksActions: true }
   if (getAgeMs() <= STALE_AFTER_MS) return undefined
-  return snapshot.nextReadInMs > POLL_INTERVAL_MS
-    ? 'Readings are slow, so the dashboard pauses between them.'
-    : 'The next reading is still pending.'
+  const reason =
+    snapshot.nextReadInMs > POLL_INTERVAL_MS
+      ? 'Readings are slow, so the dashboard pauses between them.'
+      : 'The next reading is still pending.'
+  return { reason, blocksActions: false }
 }
 
 export function handlePointerMove({ target }: PointerEvent): void {

@@ -1,11 +1,18 @@
 /** What the whole page shares. The view is kept in the URL, so that links and "back" work. */
 import type { DashboardSnapshot, PageQuery } from '../api-types.ts'
 
+/** Why the snapshot may no longer be true. */
+export interface Staleness {
+  readonly reason: string
+  /** Age alone disables no button, or a large server could not be operated between its readings. */
+  readonly blocksActions: boolean
+}
+
 export const page = {
   /** Nothing in it is extrapolated, or a cached lease would seem to run out. */
   snapshot: undefined as DashboardSnapshot | undefined,
-  /** Why the snapshot may no longer be true. While it is set, the page is gray, and changes nothing. */
-  staleness: undefined as string | undefined,
+  /** While it is set, the page is gray. */
+  staleness: undefined as Staleness | undefined,
   /** When an action last ended without a known outcome, by the browser's clock. */
   unknownOutcomeAt: -Infinity,
   /** The result of the last action. */
@@ -43,6 +50,7 @@ export function navigate(changes: PageQuery): void {
 
 export function handleHistoryMove(): void {
   isGoingBack = false
+  document.querySelector('dialog')?.close()
   showFeedback('')
   void page.refresh()
 }
