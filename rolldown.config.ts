@@ -164,7 +164,9 @@ mkdirSync('man', { recursive: true })
 writeFileSync('man/holdfast.1', generateManPage())
 
 /** The backends that have an entry point. */
-const backends = entries.flatMap((name) => /^entries\/(?!store$)(.+)/.exec(name)?.[1] ?? [])
+const backends = entries.flatMap(
+  (name) => /^entry-points\/(?!store$|kubernetes$)(.+)/.exec(name)?.[1] ?? [],
+)
 /** The modules that those entry points load at startup. */
 const startupModules = new Set<string>()
 const findStartupModules: Plugin = {
@@ -174,14 +176,14 @@ const findStartupModules: Plugin = {
       for (const imported of this.getModuleInfo(id)!.importedIds) startupModules.add(imported)
     }
     for (const backend of backends)
-      addImports(join(import.meta.dirname, `src/entries/${backend}.ts`))
+      addImports(join(import.meta.dirname, `src/entry-points/${backend}.ts`))
     // The loop also visits the modules that it adds.
     for (const id of startupModules) addImports(id)
     const foundBackends = new Set([...startupModules].map(getBackendOf))
     for (const backend of backends)
       if (!foundBackends.has(backend))
         this.error(
-          `src/entries/${backend}.ts loads nothing from src/backends/${backend}/; update getBackendOf`,
+          `src/entry-points/${backend}.ts loads nothing from src/backends/${backend}/; update getBackendOf`,
         )
   },
 }

@@ -13,5 +13,5 @@
  *
  * @module holdfast
  */
-export { connect } from './entries/connect.ts'
-export * from './entries/api.ts'
+export { connect } from './connect/connect.ts'
+export * from './entry-points/api.ts'

@@ -7,7 +7,7 @@ import {
   ForceReleasedError,
   StoreRemovedError,
   UnavailableError,
-} from '../src/errors.ts'
+} from '../src/errors/errors.ts'
 import { HoldfastError, LockBusyError, isHoldfastError } from '../src/index.ts'
 import { createWorld } from './harness/helpers/world.ts'
 

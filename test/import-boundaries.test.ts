@@ -10,7 +10,7 @@ import { dirname, join, normalize } from 'node:path/posix'
 import { expect, test } from 'vitest'
 
 const BASE = 'contract|errors|util/.*|runtime/.*'
-const SHARED = 'backends/shared/.*'
+const SHARED = 'backend-kit/.*'
 const ENGINE = 'backends/engine/.*'
 /** Others import a backend by its index.ts or definition.ts, and its URL format by its url.ts. */
 const BACKENDS = `${SHARED}|backends/\\w+/(?:index|definition|url)`
@@ -57,7 +57,7 @@ const RULES: readonly (readonly [files: RegExp, imports: string])[] = [
   [/^(?:http-status|index|locks|entries\/|telemetry\/|testing\/|ui\/)/, LIBRARY],
   // Like a custom store, these reach the client only through `holdfast/store`.
   [/^stores\//, `entries/store|${SHARED}`],
-  [/^cli\/kubernetes-backend$/, 'contract|entries/store|stores/kubernetes/(?:store|kubeconfig)'],
+  [/^cli\/kubernetes-backend$/, 'contract|entries/store|backends/kubernetes/(?:store|kubeconfig)'],
   [/^cli\//, `${LIBRARY}|ui/.*`],
   [/^/, 'nothing'],
 ]
@@ -77,7 +77,7 @@ const PACKAGES: Readonly<Record<string, string>> = {
   'backends/postgres/load-driver': 'pg|postgres',
   'backends/redis/drivers/load-driver': 'ioredis|redis',
   'cli/supervisor/task': 'cross-spawn',
-  'stores/kubernetes/load-config': '@kubernetes/client-node',
+  'backends/kubernetes/load-config': '@kubernetes/client-node',
   'jobs/cron': 'croner',
   'runtime/runtime': 'bun:ffi',
 }
@@ -153,7 +153,7 @@ test('every import in src/ keeps the rules of its folder', () => {
 test.each([
   ['core/lease/lease', '../../primitives/mutex.ts'],
   ['core/lease/lease', '../wait/acquire.ts'],
-  ['core/transport/dispatcher', '../lease/releaser.ts'],
+  ['core/dispatch/dispatcher', '../lease/releaser.ts'],
   ['core/shutdown', './wait/acquire.ts'],
   ['core/deadlock-detector', '../primitives/mutex.ts'],
   ['backends/etcd/grpc/watches', '../queue/keys.ts'],
@@ -171,8 +171,8 @@ test.each([
   ['fencing/redis', '../backends/redis/queue/notifications.ts'],
   ['backends/engine/lock-table', 'node:path'],
   ['core/lease/lease', 'ioredis'],
-  ['stores/kubernetes/store', '../../errors.ts'],
-  ['stores/kubernetes/index', '../../entries/entry-point.ts'],
+  ['backends/kubernetes/store', '../../errors.ts'],
+  ['backends/kubernetes/index', '../../entries/entry-point.ts'],
 ])('%s may not import %s', (file, target) => {
   expect(mayImport(file, target)).toBe(false)
 })

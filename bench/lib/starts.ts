@@ -23,7 +23,7 @@ const createFileBackend = (
     locks.acquire('a').then((lease) => { ${PRINTS}; return lease.release() })`
 
 export const onOneMachine = (): Programs => ({
-  'holdfast/file': createFileBackend('dist/entries/file.js'),
+  'holdfast/file': createFileBackend('dist/entry-points/file.js'),
   holdfast: createFileBackend('dist/index.js'),
   'proper-lockfile': `${required(peers.resolve('proper-lockfile'))}
     .lock(process.argv[2], { realpath: false }).then((release) => { ${PRINTS}; return release() })`,
@@ -31,7 +31,7 @@ export const onOneMachine = (): Programs => ({
 })
 
 export const onRedis = (port: number): Programs => ({
-  'holdfast/redis': `const locks = ${required(resolve('dist/entries/redis.js'))}.connect('redis://127.0.0.1:${port}')
+  'holdfast/redis': `const locks = ${required(resolve('dist/entry-points/redis.js'))}.connect('redis://127.0.0.1:${port}')
     locks.acquire('a').then((lease) => { ${PRINTS}; return lease.release() }).then(() => process.exit())`,
   'redis-semaphore': `const { Redis } = ${required(resolve('node_modules/ioredis'))}
     const mutex = new (${required(peers.resolve('redis-semaphore'))}.Mutex)(new Redis(${port}), 'b')

@@ -1,13 +1,13 @@
 /** Implements `Locks.ping`. */
 import type { LockRequest } from '../contract.ts'
 import type { Client } from '../core/client.ts'
-import type { CallHandler } from '../core/transport/dispatcher.ts'
-import { BackendError, HoldfastError, UnavailableError } from '../errors.ts'
+import type { CallHandler } from '../core/dispatch/dispatcher.ts'
+import { BackendError, HoldfastError, UnavailableError } from '../errors/errors.ts'
 import type { TimeoutInstant } from '../runtime/instant.ts'
 import { DISTANT_PAST, msBetween } from '../runtime/instant.ts'
-import { createSharedRequest } from '../util/command.ts'
-import type { Duration } from '../util/duration.ts'
-import { getErrorMessage } from '../util/error-info.ts'
+import { createSharedRequest } from '../command.ts'
+import type { Duration } from '../validation/duration.ts'
+import { getErrorMessage } from '../errors/error-info.ts'
 import { formatDuration } from '../util/format.ts'
 
 /** Options for `locks.ping()`. */

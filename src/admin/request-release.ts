@@ -11,11 +11,11 @@ import type { LeaseInstant } from '../runtime/instant.ts'
 import { addMs, nextMultiple } from '../runtime/instant.ts'
 import { inspectQueue, pollQueueSnapshots } from '../core/inspect.ts'
 import type { Client } from '../core/client.ts'
-import type { Call } from '../core/transport/dispatcher.ts'
+import type { Call } from '../core/dispatch/dispatcher.ts'
 import type { LeaseHandle } from '../core/lease/lease.ts'
-import { ClosedError } from '../errors.ts'
+import { ClosedError } from '../errors/errors.ts'
 import { decodeOwnerInfo, formatOwner, isDetachedOwner } from '../core/request/owner-info.ts'
-import { createSharedRequest } from '../util/command.ts'
+import { createSharedRequest } from '../command.ts'
 
 const HOLDER_POLL_INTERVAL_MS = 1000
 /** Every job and every command of the CLI listens. The shortest ones need no subscription. */

@@ -4,8 +4,8 @@
  */
 import { constants } from 'node:os'
 import { parseArgs } from 'node:util'
-import { parseDuration } from '../util/duration.ts'
-import { getErrorCode, getErrorMessage } from '../util/error-info.ts'
+import { parseDuration } from '../validation/duration.ts'
+import { getErrorCode, getErrorMessage } from '../errors/error-info.ts'
 import type { QueueKind } from '../core/request/options.ts'
 import { MAX_SEMAPHORE_LIMIT, QUEUE_KINDS } from '../core/request/options.ts'
 import { didYouMean } from '../util/format.ts'

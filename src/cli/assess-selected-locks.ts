@@ -2,7 +2,7 @@ import type { LockStatus } from '../admin/admin.ts'
 import type { AssessedLock } from '../admin/status.ts'
 import { assessLocks } from '../admin/status.ts'
 import type { Locks } from '../locks.ts'
-import { getErrorMessage } from '../util/error-info.ts'
+import { getErrorMessage } from '../errors/error-info.ts'
 import { logInfo } from './output.ts'
 
 /**

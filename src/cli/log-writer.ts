@@ -9,7 +9,7 @@
 import { write } from 'node:fs'
 import { setTimeout as sleep } from 'node:timers/promises'
 import { promisify } from 'node:util'
-import { getErrorCode } from '../util/error-info.ts'
+import { getErrorCode } from '../errors/error-info.ts'
 
 const STDERR_FD = 2
 /** Further messages are dropped until the reader catches up. */

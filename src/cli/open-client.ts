@@ -1,12 +1,12 @@
 /** Opens and closes the lock client of a CLI command. */
 import type { FileBackend } from '../backends/file/index.ts'
-import { formatUrl } from '../backends/shared/format-url.ts'
-import { normalizeUrl } from '../backends/shared/parse-url.ts'
+import { formatUrl } from '../backend-kit/url/format-url.ts'
+import { normalizeUrl } from '../backend-kit/url/parse-url.ts'
 import type { Backend } from '../contract.ts'
-import type { ConnectOptions } from '../entries/config.ts'
+import type { ConnectOptions } from '../connect/config.ts'
 import type { QueueKind } from '../core/request/options.ts'
 import { QUEUE_KINDS } from '../core/request/options.ts'
-import { getErrorCode, getErrorMessage } from '../util/error-info.ts'
+import { getErrorCode, getErrorMessage } from '../errors/error-info.ts'
 import type { Admin, LockStatus } from '../admin/admin.ts'
 import type { Locks } from '../locks.ts'
 import { getDependencies } from '../locks.ts'
@@ -67,7 +67,7 @@ export async function openClient(
 ): Promise<CliClient> {
   const givenUrl = resolveUrl(url)
   // Load the lock library lazily, so that `--help` starts quickly.
-  const { createBackendForUrl, connectWithTimeouts } = await import('../entries/connect.ts')
+  const { createBackendForUrl, connectWithTimeouts } = await import('../connect/connect.ts')
   const configuredUrl = normalizeUrl(givenUrl)
   const backend = configuredUrl.startsWith('kubernetes:')
     ? (await import('./kubernetes-backend.ts')).createKubernetesBackend(configuredUrl)

@@ -10,7 +10,7 @@ import { print, redactSecrets } from './terminal.ts'
 import { configureOutput, flushLog, logInfo, setLogBlocking } from './output.ts'
 import { isToken } from './token.ts'
 import { redactTokens } from '../util/format.ts'
-import { formatError, getStackFrames } from '../util/format-error.ts'
+import { formatError, getStackFrames } from '../errors/format-error.ts'
 
 /** How long the exit waits for the reader of stderr. Nothing needs renewing by then. */
 const EXIT_FLUSH_MS = 5000

@@ -15,7 +15,7 @@ import { QUEUE_KINDS } from './request/options.ts'
 import type { Client } from './client.ts'
 import type { OwnerMetadata, ParentLock } from './request/owner-info.ts'
 import { PARENT_PROCESS_LOCK, decodeOwnerInfo, isDetachedOwner } from './request/owner-info.ts'
-import { FAIL_FAST } from './transport/retrier.ts'
+import { FAIL_FAST } from './dispatch/retrier.ts'
 
 /**
  * Bounds the deadlock search: the most locks that it visits, and waiters that it reads per lock.

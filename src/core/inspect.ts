@@ -1,13 +1,13 @@
 /** Reads the state of one queue, once or by polling. */
 import type { InspectCommand, RequestSnapshot, QueueSnapshot } from '../contract.ts'
-import { ClosedError } from '../errors.ts'
+import { ClosedError } from '../errors/errors.ts'
 import { withToJson } from '../util/json.ts'
 import type { Client } from './client.ts'
-import { isPermanentError } from '../util/backoff.ts'
+import { isPermanentError } from '../errors/backoff.ts'
 import type { Participant } from './request/owner-info.ts'
 import { decodeOwnerInfo, readPermits, sanitizeDurationMs } from './request/owner-info.ts'
-import type { AttemptOptions, RetryLimit } from './transport/retrier.ts'
-import { FAIL_FAST } from './transport/retrier.ts'
+import type { AttemptOptions, RetryLimit } from './dispatch/retrier.ts'
+import { FAIL_FAST } from './dispatch/retrier.ts'
 
 const POLL_INTERVAL_MS = 1000
 

@@ -1,7 +1,7 @@
 /** Implements the option `handleSignals`: closes clients on a signal, and then raises it again. */
 import { constants } from 'node:os'
 import { inspect } from 'node:util'
-import { getErrorCode } from '../util/error-info.ts'
+import { getErrorCode } from '../errors/error-info.ts'
 import { onBeforeExit } from '../runtime/before-exit.ts'
 import { sleepFor, realRuntime } from '../runtime/runtime.ts'
 import { nextTick, nextLoopIteration, pollForSignals } from '../runtime/next-tick.ts'

@@ -19,7 +19,7 @@ import {
   isForeignOwner,
   describeOverdueHolder,
 } from './request/owner-info.ts'
-import { WarningLimiter } from '../util/warning-limiter.ts'
+import { WarningLimiter } from '../log/warning-limiter.ts'
 
 type WaitReport = Omit<HoldfastEvents['holdfast:slow-acquire'], 'lockName' | 'kind' | 'waitedMs'>
 

@@ -5,7 +5,7 @@
  * one in its offline queue. So the client must also have been offline from the call until the error.
  */
 import type { RedisLike } from '../backends/redis/drivers/clients.ts'
-import { getErrorMessage } from '../util/error-info.ts'
+import { getErrorMessage } from '../errors/error-info.ts'
 
 interface ObservableClient {
   /** node-redis has it. */

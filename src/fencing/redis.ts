@@ -10,13 +10,17 @@ import { createScript } from '../backends/redis/drivers/connection.ts'
 import { createScriptRunner } from '../backends/redis/drivers/index.ts'
 import { SCRIPT_CHECK_ERROR, toRedisBackendError } from '../backends/redis/errors.ts'
 import type { MultiLease } from '../core/lease/lease.ts'
-import type { Duration } from '../util/duration.ts'
-import { ArgumentTypeError, BackendError, StaleFencingTokenError } from '../errors.ts'
-import { UnavailableError } from '../errors.ts'
-import { checkOptionNames, parseFiniteDuration, parsePositiveDuration } from '../util/validate.ts'
+import type { Duration } from '../validation/duration.ts'
+import { ArgumentTypeError, BackendError, StaleFencingTokenError } from '../errors/errors.ts'
+import { UnavailableError } from '../errors/errors.ts'
+import {
+  checkOptionNames,
+  parseFiniteDuration,
+  parsePositiveDuration,
+} from '../validation/validate.ts'
 import { describeValue } from '../util/format.ts'
-import { getErrorMessage } from '../util/error-info.ts'
-import { warnIfInSeconds } from '../util/unit-warning.ts'
+import { getErrorMessage } from '../errors/error-info.ts'
+import { warnIfInSeconds } from '../validation/unit-warning.ts'
 import { processLog } from './process-log.ts'
 import { getOutage, isUnsent } from './redis-outage.ts'
 import type { Holder, ValidatedHolder } from './token-rule.ts'

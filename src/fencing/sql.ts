@@ -13,14 +13,14 @@
  * The guard never reads `checked_at`. It lets an operator delete the rows of unused names.
  */
 import type { MultiLease } from '../core/lease/lease.ts'
-import { ArgumentTypeError, BackendError, StaleFencingTokenError } from '../errors.ts'
+import { ArgumentTypeError, BackendError, StaleFencingTokenError } from '../errors/errors.ts'
 import {
   DEFAULT_SCHEMA,
   SCHEMA_NAME_RULE,
   formatCreateSchema,
   getPostgresNamespace,
-} from '../util/postgres-namespace.ts'
-import { checkFunction, checkOneOf, checkOptionNames } from '../util/validate.ts'
+} from '../backends/postgres/namespace.ts'
+import { checkFunction, checkOneOf, checkOptionNames } from '../validation/validate.ts'
 import type { PostgresFencingOptions } from './idle-timeout.ts'
 import { formatIdleTimeoutColumn, parseIdleTimeout, resolveIdleTimeoutMs } from './idle-timeout.ts'
 import type { Holder, ValidatedHolder } from './token-rule.ts'

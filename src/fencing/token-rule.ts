@@ -14,8 +14,8 @@
 import type { InternalLease, MultiLease } from '../core/lease/lease.ts'
 import type { Mode } from '../core/request/options.ts'
 import { compareByName } from '../util/compare-by-name.ts'
-import { checkName, checkPrefix, checkType, isObject } from '../util/validate.ts'
-import { ArgumentRangeError, ArgumentTypeError } from '../errors.ts'
+import { checkName, checkPrefix, checkType, isObject } from '../validation/validate.ts'
+import { ArgumentRangeError, ArgumentTypeError } from '../errors/errors.ts'
 import { describeValue } from '../util/format.ts'
 
 /**

@@ -1,7 +1,7 @@
 /** Validates the time zone of a schedule. */
-import { ArgumentRangeError } from '../errors.ts'
+import { ArgumentRangeError } from '../errors/errors.ts'
 import { describeValue } from '../util/format.ts'
-import { checkLength, checkType } from '../util/validate.ts'
+import { checkLength, checkType } from '../validation/validate.ts'
 
 const EXPECTED_ZONE = "an IANA time zone, such as 'Europe/Berlin'"
 /** Twice the longest name of a zone. */

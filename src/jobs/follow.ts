@@ -1,8 +1,8 @@
 /** Follows an operator's trigger to the attempt that serves it. */
 import { pollQueueSnapshots } from '../core/inspect.ts'
-import { FAIL_FAST } from '../core/transport/retrier.ts'
+import { FAIL_FAST } from '../core/dispatch/retrier.ts'
 import type { LockClientDependencies } from '../primitives/lockable.ts'
-import { isPermanentError } from '../util/backoff.ts'
+import { isPermanentError } from '../errors/backoff.ts'
 import { findAttemptOfTrigger, selectPendingTriggers } from './history.ts'
 import { JobLog } from './log.ts'
 import type { StoredTrigger } from './operations.ts'

@@ -1,9 +1,14 @@
 /** What operators do to a job: pause, resume, trigger and remove it. */
 import { listQueues } from '../core/inspect.ts'
-import { ArgumentRangeError, ArgumentTypeError, HoldfastError } from '../errors.ts'
+import { ArgumentRangeError, ArgumentTypeError, HoldfastError } from '../errors/errors.ts'
 import { describeValue, didYouMean } from '../util/format.ts'
 import { DAY_MS } from '../util/time-units.ts'
-import { checkFullName, checkOptionNames, checkOptionalString, isDate } from '../util/validate.ts'
+import {
+  checkFullName,
+  checkOptionNames,
+  checkOptionalString,
+  isDate,
+} from '../validation/validate.ts'
 import { registerTasks } from '../primitives/background-task.ts'
 import type { LockClientDependencies } from '../primitives/lockable.ts'
 import type { Calendar, Period } from './cron.ts'

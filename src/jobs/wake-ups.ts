@@ -10,8 +10,8 @@
 import { inspectQueue } from '../core/inspect.ts'
 import type { Client } from '../core/client.ts'
 import { runWithoutLocks } from '../core/lock-context.ts'
-import { FAIL_FAST } from '../core/transport/retrier.ts'
-import { createSharedRequest } from '../util/command.ts'
+import { FAIL_FAST } from '../core/dispatch/retrier.ts'
+import { createSharedRequest } from '../command.ts'
 import { Sleeper } from './sleeper.ts'
 
 /** Without the client's prefix, because an operator may name the same job with another one. */

@@ -3,7 +3,7 @@
  * enclosing lease on the same lock was lost. If that lease is still held, the wait is reported as a
  * possible self-deadlock.
  */
-import { LockBusyError, isRefusedTry } from '../errors.ts'
+import { LockBusyError, isRefusedTry } from '../errors/errors.ts'
 import type { LockFrame } from '../core/lock-context.ts'
 import { getEnclosingLocks } from '../core/lock-context.ts'
 import { acquireTracingChannel } from '../core/lease/events.ts'

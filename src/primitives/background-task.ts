@@ -4,7 +4,7 @@
  * code are no reload, but a loop that gives all its tasks one name.
  */
 import type { Client } from '../core/client.ts'
-import { ArgumentTypeError } from '../errors.ts'
+import { ArgumentTypeError } from '../errors/errors.ts'
 
 /** A started job or a campaign. */
 export interface BackgroundTask {

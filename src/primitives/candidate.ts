@@ -9,16 +9,16 @@ import {
 } from '../core/lease/events.ts'
 import type { Lease, LeaseHandle } from '../core/lease/lease.ts'
 import type { LeaseOptions } from '../core/request/options.ts'
-import type { HoldfastError, LeaseLostError } from '../errors.ts'
+import type { HoldfastError, LeaseLostError } from '../errors/errors.ts'
 import { onAbort } from '../util/abort.ts'
-import { getErrorCode } from '../util/error-info.ts'
-import { checkNotLazy, finishWork } from '../core/unfinished-work.ts'
+import { getErrorCode } from '../errors/error-info.ts'
+import { checkNotLazy, finishWork } from '../validation/unfinished-work.ts'
 import type { BackgroundTask } from './background-task.ts'
 import { replaceTask } from './background-task.ts'
 import type { Leader } from './leader.ts'
 import { runInLockContext } from '../core/lock-context.ts'
 import { isCausedByAbort } from './lockable.ts'
-import { formatError, getStackFrames } from '../util/format-error.ts'
+import { formatError, getStackFrames } from '../errors/format-error.ts'
 
 /**
  * Options for `election.campaign()`. A callback may be async. An error that the abort of

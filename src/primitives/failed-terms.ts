@@ -9,7 +9,7 @@ import type { ResolvedOptions } from '../core/request/options.ts'
 import type { OwnerInfo } from '../core/request/owner-info.ts'
 import { decodeOwnerInfo } from '../core/request/owner-info.ts'
 import { toStoredError } from '../core/request/stored-error.ts'
-import { createSharedRequest } from '../util/command.ts'
+import { createSharedRequest } from '../command.ts'
 
 /** A leader that has lasted this long has recovered from earlier failures. */
 export const STABLE_TERM_MS = 10_000

@@ -2,7 +2,7 @@
 import type { LeaseHandle } from '../core/lease/lease.ts'
 import type { AcquireOptions, LockType } from '../core/request/options.ts'
 import { EXCLUSIVE_LOCK_TYPE, SHARED_LOCK_TYPE, resolveOptions } from '../core/request/options.ts'
-import { checkArguments } from '../util/check-arguments.ts'
+import { checkArguments } from '../validation/check-arguments.ts'
 import type { LockClientDependencies, Lockable } from './lockable.ts'
 import { createLockable } from './lockable.ts'
 import { acquireWithEnclosingLocks } from './acquire-in-context.ts'

@@ -7,7 +7,7 @@ import {
   MAX_SEMAPHORE_LIMIT,
   resolveOptions,
 } from '../core/request/options.ts'
-import { checkName, parseCount } from '../util/validate.ts'
+import { checkName, parseCount } from '../validation/validate.ts'
 import type { Lockable, LockClientDependencies } from './lockable.ts'
 import { createLockable } from './lockable.ts'
 import { acquireWithEnclosingLocks } from './acquire-in-context.ts'

@@ -1,4 +1,4 @@
-import { BackendError } from '../errors.ts'
+import { BackendError } from '../errors/errors.ts'
 
 /**
  * Decides which errors a campaign outlasts.

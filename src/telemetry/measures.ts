@@ -3,9 +3,9 @@
  * export through their libraries.
  */
 import { subscribe, unsubscribe } from 'node:diagnostics_channel'
-import type { LossReason } from '../errors.ts'
+import type { LossReason } from '../errors/errors.ts'
 import type { Locks } from '../locks.ts'
-import { checkFunction, checkOptionNames } from '../util/validate.ts'
+import { checkFunction, checkOptionNames } from '../validation/validate.ts'
 import type {
   CampaignStatus,
   HoldfastEvents,

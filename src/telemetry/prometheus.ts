@@ -5,7 +5,7 @@
  */
 import type { Registry } from 'prom-client'
 import { Counter, Gauge, Histogram, register as globalRegistry } from 'prom-client'
-import { checkOptionsObject } from '../util/validate.ts'
+import { checkOptionsObject } from '../validation/validate.ts'
 import type { MeasureOptions, MetricDefinition } from './measures.ts'
 import { startRecordingMetrics, createMetricRecorders } from './measures.ts'
 

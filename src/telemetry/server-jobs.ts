@@ -4,12 +4,12 @@ import { withoutRetries } from '../admin/admin.ts'
 import type { AssessedJob } from '../admin/status.ts'
 import { assessJob } from '../admin/status.ts'
 import { compareStatuses } from '../admin/statuses.ts'
-import { ArgumentTypeError } from '../errors.ts'
+import { ArgumentTypeError } from '../errors/errors.ts'
 import type { Locks } from '../locks.ts'
 import { realRuntime } from '../runtime/runtime.ts'
-import { getErrorCode, getErrorMessage } from '../util/error-info.ts'
+import { getErrorCode, getErrorMessage } from '../errors/error-info.ts'
 import { describeValue } from '../util/format.ts'
-import { Log } from '../util/log.ts'
+import { Log } from '../log/log.ts'
 
 /** Just under a minute, so that jitter does not make a collection every minute skip a reading. */
 const READ_INTERVAL_MS = 55_000

@@ -1,7 +1,7 @@
 /** Typed access to the events that holdfast publishes on `node:diagnostics_channel`. */
 import type { HoldfastEvents } from '../core/lease/events.ts'
 import { channels } from '../core/lease/events.ts'
-import { checkFunction, checkOneOf } from '../util/validate.ts'
+import { checkFunction, checkOneOf } from '../validation/validate.ts'
 
 /**
  * Calls `listener` for each event of one kind, from all clients in this process. Each event is also

@@ -5,8 +5,8 @@
  * so tests can share a server.
  */
 import { realRuntime } from '../runtime/runtime.ts'
-import { getErrorCode } from '../util/error-info.ts'
-import { checkFunction, checkOptionsObject } from '../util/validate.ts'
+import { getErrorCode } from '../errors/error-info.ts'
+import { checkFunction, checkOptionsObject } from '../validation/validate.ts'
 import { inspectTests } from './conformance/inspect.ts'
 import { acquireTests } from './conformance/acquire.ts'
 import { batchTests } from './conformance/batches.ts'

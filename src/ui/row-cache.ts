@@ -1,5 +1,5 @@
 import type { Runtime } from '../runtime/runtime.ts'
-import { getErrorMessage } from '../util/error-info.ts'
+import { getErrorMessage } from '../errors/error-info.ts'
 
 /** The rows of one table, as they were last read from the server. */
 export class RowCache<T> {

@@ -3,7 +3,7 @@ import { connect } from '../harness/connect.ts'
 import { memoryBackend } from '../../src/backends/memory/index.ts'
 import type { Backend, Command } from '../../src/contract.ts'
 import { simulatedTime } from '../../src/testing/simulated.ts'
-import { BackendError } from '../../src/errors.ts'
+import { BackendError } from '../../src/errors/errors.ts'
 import { trackOutcome, createWorld } from '../harness/helpers/world.ts'
 
 const HANG = { lose: 'request', silent: true } as const

@@ -1,7 +1,7 @@
 /** A command sees every write that was confirmed before it, even if an older read is in flight. */
 import { setImmediate } from 'node:timers/promises'
 import { test } from 'vitest'
-import { createBackendForUrl } from '../../src/entries/connect.ts'
+import { createBackendForUrl } from '../../src/connect/connect.ts'
 import { BACKEND_SERVERS } from '../harness/helpers/backend-servers.ts'
 import { bindCommands } from '../harness/helpers/commands.ts'
 import { TcpProxy } from '../harness/proxies/tcp-proxy.ts'

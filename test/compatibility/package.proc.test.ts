@@ -75,17 +75,17 @@ test('holdfast/file is three files, and its first lock loads no server backend a
 })
 
 /**
- * For each entry point: the size in kB of its minified bundle without drivers, the folders of
- * `src/backends/` that it needs beyond the common ones, and the packages that it imports besides
+ * For each entry point: the size in kB of its minified bundle without drivers, whether it needs the
+ * folder `src/store/`, and the packages that it imports besides
  * croner.
  */
 const BUNDLES = [
   { backend: 'redis', recordedKb: 386, folders: [], packages: ['ioredis', 'redis'] },
   { backend: 'etcd', recordedKb: 430, folders: [], packages: ['@bufbuild/protobuf/wire'] },
   { backend: 'postgres', recordedKb: 367, folders: [], packages: ['pg', 'postgres'] },
-  { backend: 'mysql', recordedKb: 350, folders: ['cas'], packages: ['mysql2'] },
-  { backend: 'mongodb', recordedKb: 334, folders: ['cas'], packages: ['mongodb'] },
-  { backend: 'file', recordedKb: 349, folders: ['cas'], packages: [] },
+  { backend: 'mysql', recordedKb: 350, folders: ['store'], packages: ['mysql2'] },
+  { backend: 'mongodb', recordedKb: 334, folders: ['store'], packages: ['mongodb'] },
+  { backend: 'file', recordedKb: 349, folders: ['store'], packages: [] },
 ]
 
 describe.each(BUNDLES)(
@@ -99,10 +99,8 @@ describe.each(BUNDLES)(
     test('is bundled without another backend', () => {
       // The build starts the code of each source file with a comment that names the file.
       const code = result.files.map((file) => readFileSync(file, 'utf8')).join('')
-      const included = code.match(/(?<=^\/\/ src\/backends\/)\w+/gm)
-      expect(new Set(included)).toEqual(
-        new Set([backend, ...folders, 'engine', 'memory', 'shared']),
-      )
+      const included = code.match(/(?<=^\/\/ src\/backends\/)\w+|(?<=^\/\/ src\/)store(?=\/)/gm)
+      expect(new Set(included)).toEqual(new Set([backend, ...folders, 'memory']))
     })
 
     test('makes a bundler look for no other driver, and causes no warning if its own is missing', () => {
@@ -128,8 +126,8 @@ describe.each(BUNDLES)(
 test('a bundle of holdfast/store has no backend for a server or for files, and no driver', async () => {
   const result = await bundle(projectDirectory, `export { connect } from 'holdfast/store'`)
   const code = result.files.map((file) => readFileSync(file, 'utf8')).join('')
-  const included = code.match(/(?<=^\/\/ src\/backends\/)\w+/gm)
-  expect(new Set(included)).toEqual(new Set(['cas', 'engine', 'memory', 'shared']))
+  const included = code.match(/(?<=^\/\/ src\/backends\/)\w+|(?<=^\/\/ src\/)store(?=\/)/gm)
+  expect(new Set(included)).toEqual(new Set(['store', 'memory']))
   expect(result.packages).toEqual(['croner'])
   expect(Buffer.byteLength(result.code) / 1000).toBeLessThan(312)
 })
@@ -158,7 +156,7 @@ test('only holdfast/kubernetes includes the Kubernetes store', async () => {
   const includesStore = async (names: readonly string[]): Promise<boolean> => {
     const program = names.map((name, index) => `export * as entry${index} from '${name}'`)
     const { files } = await bundle(projectDirectory, program.join('\n'))
-    return files.some((file) => readFileSync(file, 'utf8').includes('// src/stores/kubernetes/'))
+    return files.some((file) => readFileSync(file, 'utf8').includes('// src/backends/kubernetes/'))
   }
   expect(await includesStore(subpaths.filter((name) => name !== 'holdfast/kubernetes'))).toBe(false)
   expect(await includesStore(['holdfast/kubernetes'])).toBe(true)

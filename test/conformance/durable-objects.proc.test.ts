@@ -1,7 +1,7 @@
 /** The example store on Durable Objects. The conformance suite itself runs inside a Worker. */
 import { afterAll, beforeAll, describe, expect, test } from 'vitest'
 import { Workerd } from '../harness/servers/workerd.ts'
-import type { ReadResult, WriteRequest } from '../../src/backends/cas/store.ts'
+import type { ReadResult, WriteRequest } from '../../src/store/store.ts'
 import { readPage } from '../../tools/docs/pages.ts'
 import { CASES } from '../harness/helpers/conformance/suite.ts'
 

@@ -1,5 +1,5 @@
 /** The conformance suite through `etcd grpc-proxy`. The matrix also runs it with a namespace. */
-import { createBackendForUrl } from '../../src/entries/connect.ts'
+import { createBackendForUrl } from '../../src/connect/connect.ts'
 import { IS_MATRIX } from '../harness/helpers/settings.ts'
 import { Etcd, startGrpcProxy } from '../harness/servers/etcd.ts'
 import { closeAfterFile } from '../harness/helpers/cleanup.ts'

@@ -1,7 +1,7 @@
 /** Real etcd members. The matrix also runs three members, one of which may be down. */
 import { afterAll, beforeAll } from 'vitest'
 import { EtcdBackend, EtcdClient } from '../../src/backends/etcd/index.ts'
-import { createBackendForUrl } from '../../src/entries/connect.ts'
+import { createBackendForUrl } from '../../src/connect/connect.ts'
 import type { BackendFixture } from '../../src/testing/index.ts'
 import { Etcd } from '../harness/servers/etcd.ts'
 import { IS_MATRIX } from '../harness/helpers/settings.ts'

@@ -7,7 +7,7 @@ import {
   createMongoBackendFromClient,
 } from '../../src/backends/mongodb/index.ts'
 import { loadMongoDriver } from '../../src/backends/mongodb/load-driver.ts'
-import { LazyBackend } from '../../src/backends/shared/lazy.ts'
+import { LazyBackend } from '../../src/backend-kit/lazy-backend.ts'
 import { eventTests } from '../../src/testing/conformance/events.ts'
 import { DatabaseServer, MONGODB, withFakeClock } from '../harness/servers/database.ts'
 import { describeConformance, createRealTimeFixture } from '../harness/helpers/conformance/suite.ts'

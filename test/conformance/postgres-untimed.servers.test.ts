@@ -1,5 +1,5 @@
 /** The short test on PostgreSQL that `npm test` runs. postgres.proc.test.ts runs all cases. */
-import { createBackendForUrl } from '../../src/entries/connect.ts'
+import { createBackendForUrl } from '../../src/connect/connect.ts'
 import { startOrSkipFile } from '../harness/helpers/installed-server.ts'
 import { DatabaseServer, SYNCED_POSTGRES } from '../harness/servers/database.ts'
 import { createRealTimeFixture, describeConformance } from '../harness/helpers/conformance/suite.ts'

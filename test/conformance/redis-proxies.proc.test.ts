@@ -1,6 +1,6 @@
 /** Redis servers that are sharded behind a single `redis://` endpoint. */
 import { describe } from 'vitest'
-import { createBackendForUrl } from '../../src/entries/connect.ts'
+import { createBackendForUrl } from '../../src/connect/connect.ts'
 import { eventTests } from '../../src/testing/conformance/events.ts'
 import { closeAfterFile } from '../harness/helpers/cleanup.ts'
 import { startSingleNodeCluster } from '../harness/servers/redis-groups.ts'

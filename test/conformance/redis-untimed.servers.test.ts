@@ -1,5 +1,5 @@
 /** The short test on Redis that `npm test` runs. redis.proc.test.ts runs all cases. */
-import { createBackendForUrl } from '../../src/entries/connect.ts'
+import { createBackendForUrl } from '../../src/connect/connect.ts'
 import { startOrSkipFile } from '../harness/helpers/installed-server.ts'
 import { RedisServer } from '../harness/servers/redis.ts'
 import { createRealTimeFixture, describeConformance } from '../harness/helpers/conformance/suite.ts'

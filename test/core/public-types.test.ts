@@ -1,6 +1,6 @@
 import { expect, expectTypeOf, onTestFinished, test, vi } from 'vitest'
 import type { LossReason, OwnerInfo } from '../../src/index.ts'
-import { BackendError } from '../../src/errors.ts'
+import { BackendError } from '../../src/errors/errors.ts'
 import { HoldfastError, connect, isHoldfastError } from '../../src/index.ts'
 import { collectWarnings, createWorld } from '../harness/helpers/world.ts'
 

@@ -2,7 +2,7 @@
 import type { EventEmitter } from 'node:events'
 import { expect, onTestFinished, test, vi } from 'vitest'
 import { LOCAL_POLICY } from '../../src/backends/file/policy.ts'
-import { ClosedError } from '../../src/errors.ts'
+import { ClosedError } from '../../src/errors/errors.ts'
 import { pollForSignals } from '../../src/runtime/next-tick.ts'
 import { realRuntime, sleepFor } from '../../src/runtime/runtime.ts'
 import { connect } from '../harness/connect.ts'

@@ -11,7 +11,7 @@ import { connect } from '../harness/connect.ts'
 import { closeAfterTest } from '../harness/helpers/cleanup.ts'
 import { TIMED_OUT } from '../harness/helpers/busy-errors.ts'
 
-const CHILD_PROGRAM = `import { connectWithTimeouts } from '${new URL('../../src/entries/connect.ts', import.meta.url).href}'
+const CHILD_PROGRAM = `import { connectWithTimeouts } from '${new URL('../../src/connect/connect.ts', import.meta.url).href}'
 const locks = connectWithTimeouts({ slowAcquireAfterMs: 200, slowAcquireIntervalMs: 500 }, process.env.URL)
 await locks.run('build', { wait: process.env.WAIT }, () => {})
 await locks.close()`

@@ -41,7 +41,7 @@ function findAll(text: string, pattern: RegExp): string[] {
   return [...new Set([...text.matchAll(pattern)].map(([, match]) => match!))]
 }
 
-const errorCodes = findAll(readPage('src/errors.ts'), /'([A-Z][A-Z_]{3,})'/g)
+const errorCodes = findAll(readPage('src/errors/errors.ts'), /'([A-Z][A-Z_]{3,})'/g)
 
 /** The names that each entry point exports, from the list that manual.test.ts keeps current. */
 const exportsByEntryPoint = new Map(
@@ -289,14 +289,14 @@ describe('the documents', () => {
 
   test('say that no format has changed. The first change needs a table in docs/production.md: the formats of each version', () => {
     const files = [
-      'redis/queue/queue.lua',
-      'postgres/schema.ts',
-      'etcd/queue/records.ts',
-      'cas/codec.ts',
-      'file/log.ts',
+      'backends/redis/queue/queue.lua',
+      'backends/postgres/schema.ts',
+      'backends/etcd/queue/records.ts',
+      'store/codec.ts',
+      'backends/file/segment-log.ts',
     ]
     const formats = files.map(
-      (file) => /(?:FORMAT|VERSION) = (\d+)/.exec(readPage(`src/backends/${file}`))![1],
+      (file) => /(?:FORMAT|VERSION) = (\d+)/.exec(readPage(`src/${file}`))![1],
     )
     expect(formats).toEqual(files.map(() => '1'))
   })

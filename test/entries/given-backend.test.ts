@@ -1,6 +1,6 @@
 /** A backend that the application has passed to `connect` outlives the client. */
 import { expect, test, vi } from 'vitest'
-import { connect as connectToStore, createBackend } from '../../src/entries/store.ts'
+import { connect as connectToStore, createBackend } from '../../src/entry-points/store.ts'
 import { connect } from '../../src/index.ts'
 import { memoryBackend, simulatedTime } from '../../src/testing/index.ts'
 

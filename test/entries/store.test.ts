@@ -1,6 +1,6 @@
 import { expect, test, vi } from 'vitest'
 import * as main from '../../src/index.ts'
-import * as entryPoint from '../../src/entries/store.ts'
+import * as entryPoint from '../../src/entry-points/store.ts'
 import { memoryBackend } from '../../src/testing/index.ts'
 import { StoreFixture } from '../harness/helpers/store-fixture.ts'
 import { closeAfterTest } from '../harness/helpers/cleanup.ts'

@@ -1,7 +1,7 @@
 /** The URL that an error suggests. `test/advice/urls.proc.test.ts` follows it to a lock. */
 import { expect, test } from 'vitest'
-import { connect as connectMysql } from '../../src/entries/mysql.ts'
-import { connect as connectRedis } from '../../src/entries/redis.ts'
+import { connect as connectMysql } from '../../src/entry-points/mysql.ts'
+import { connect as connectRedis } from '../../src/entry-points/redis.ts'
 import { connect } from '../../src/index.ts'
 
 function getMessage(text: string, connectTo: (url: string) => unknown = connect): string {

@@ -5,7 +5,7 @@ import type { AcquireOptions } from '../../src/core/request/options.ts'
 import type { Locks } from '../../src/locks.ts'
 import type { SimulatedRuntime, SimulatedTime } from '../../src/testing/simulated.ts'
 import { simulatedTime } from '../../src/testing/simulated.ts'
-import { getErrorCode } from '../../src/util/error-info.ts'
+import { getErrorCode } from '../../src/errors/error-info.ts'
 import type { TestOptions } from './connect.ts'
 import { connect } from './connect.ts'
 

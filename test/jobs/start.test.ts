@@ -1,6 +1,6 @@
 /** `Job.start` and `Job.stop`, and what operators see of a started job. */
 import { expect, test, vi } from 'vitest'
-import { BackendError } from '../../src/errors.ts'
+import { BackendError } from '../../src/errors/errors.ts'
 import { trackOutcome } from '../harness/helpers/world.ts'
 import { listAllQueues } from '../harness/helpers/commands.ts'
 import { createFaultyBackend } from '../harness/proxies/faulty-backend.ts'

@@ -1,7 +1,7 @@
 /** Which errors of the server a campaign outlasts. */
 import { describe, expect, test } from 'vitest'
-import type { BackendErrorCode } from '../../src/errors.ts'
-import { BackendError } from '../../src/errors.ts'
+import type { BackendErrorCode } from '../../src/errors/errors.ts'
+import { BackendError } from '../../src/errors/errors.ts'
 import type { CallKind } from '../harness/proxies/faulty-backend.ts'
 import { collectWarnings, createWorld, trackOutcome } from '../harness/helpers/world.ts'
 

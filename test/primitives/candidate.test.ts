@@ -1,7 +1,7 @@
 /** `election.campaign()`: callbacks, `isLeader`, and how a campaign ends. */
 import { expect, test, vi } from 'vitest'
 import type { CampaignOptions, Lease } from '../../src/index.ts'
-import { BackendError } from '../../src/errors.ts'
+import { BackendError } from '../../src/errors/errors.ts'
 import { StaleFencingTokenError } from '../../src/index.ts'
 import type { Process } from '../harness/helpers/world.ts'
 import { trackOutcome, collectWarnings, createWorld } from '../harness/helpers/world.ts'

@@ -1,5 +1,5 @@
 import { expect, test } from 'vitest'
-import { capRetryAfterForPolling } from '../../src/backends/engine/reply-decoder.ts'
+import { capRetryAfterForPolling } from '../../src/backend-kit/reply-decoder.ts'
 import type { Backend } from '../../src/contract.ts'
 import type { Lease } from '../../src/index.ts'
 import { HoldfastError, LeaseLostError } from '../../src/index.ts'

@@ -1,5 +1,5 @@
 import { describe, expect, onTestFinished, test, vi } from 'vitest'
-import { BackendError } from '../../src/errors.ts'
+import { BackendError } from '../../src/errors/errors.ts'
 import { collectWarnings, trackOutcome, createWorld } from '../harness/helpers/world.ts'
 import { subscribe } from '../../src/telemetry/subscribe.ts'
 import { TIMED_OUT } from '../harness/helpers/busy-errors.ts'

@@ -1,8 +1,8 @@
 /** Mutants of the client's flow control. Only plans with load can detect them: see load.ts. */
 import type { Mutant } from './mutant.ts'
 
-const BARRIER = 'core/transport/release-barrier.ts'
-const DISPATCHER = 'core/transport/dispatcher.ts'
+const BARRIER = 'core/dispatch/release-barrier.ts'
+const DISPATCHER = 'core/dispatch/dispatcher.ts'
 const LOCAL_QUEUE = 'core/wait/local-queue.ts'
 
 export const flowControlMutants: readonly Mutant[] = [
@@ -154,7 +154,7 @@ export const flowControlMutants: readonly Mutant[] = [
     description: 'a queued command times out although the server is making progress',
     patches: [
       {
-        file: 'core/transport/progress-tracker.ts',
+        file: 'core/dispatch/progress-tracker.ts',
         find: 'latest(call.submittedAt, this.#progressAt)',
         replace: 'call.submittedAt',
       },
@@ -166,7 +166,7 @@ export const flowControlMutants: readonly Mutant[] = [
     description: 'a try waits for only one of several earlier releases',
     patches: [
       {
-        file: 'core/transport/release-barrier.ts',
+        file: 'core/dispatch/release-barrier.ts',
         find: '      if (isRelease && !isSettled) return\n',
         replace: '',
       },

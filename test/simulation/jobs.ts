@@ -157,7 +157,7 @@ function repeatsSuccess(
 }
 
 const COORDINATOR = 'jobs/coordinator.ts'
-const CLAIM = 'jobs/claim.ts'
+const CLAIM = 'jobs/attempt.ts'
 
 export const jobMutants: readonly Mutant[] = [
   {

@@ -29,16 +29,16 @@ export type KnobVariables = ReadonlyMap<string, Record<string, number> | undefin
  * - Only stores that are not simulated use `list-unexpired.ts`.
  */
 export const COUNT_KNOBS: KnobTable = {
-  'backends/cas/backend.ts': { MAX_CACHED_DOCUMENTS: [1, 2] },
-  'backends/cas/batch.ts': {
+  'store/backend.ts': { MAX_CACHED_DOCUMENTS: [1, 2] },
+  'store/batch.ts': {
     MAX_BATCH_SIZE: [2, 3],
     MAX_BATCHED_VALUE_LENGTH: [600],
     MAX_ISOLATED_NAMES: [1],
   },
-  'backends/cas/document-cache.ts': { BACKLOG_THRESHOLD: [1] },
-  'backends/cas/poller.ts': { MAX_SINGLE_READS: [1, 2], MAX_BATCH_SIZE: [2] },
-  'backends/cas/resent-writes.ts': { MAX_RECEIPTS: [1, 2] },
-  'backends/cas/waiter-monitor.ts': { MAX_WATCH_POSITION: [1, 2] },
+  'store/document-cache.ts': { BACKLOG_THRESHOLD: [1] },
+  'store/poller.ts': { MAX_SINGLE_READS: [1, 2], MAX_BATCH_SIZE: [2] },
+  'store/resent-writes.ts': { MAX_RECEIPTS: [1, 2] },
+  'store/waiter-monitor.ts': { MAX_WATCH_POSITION: [1, 2] },
   'backends/etcd/grpc/transaction-batcher.ts': { MAX_BATCH_SIZE: [2, 3], MAX_IN_FLIGHT: [2] },
   'backends/etcd/index.ts': { LIST_PAGE_SIZE: [1, 2] },
   'backends/etcd/queue/leases.ts': { MAX_KEEP_ALIVE_BATCH_SIZE: [2] },
@@ -51,9 +51,9 @@ export const COUNT_KNOBS: KnobTable = {
   'core/lease/lease-renewer.ts': { TARGET_BATCH_SIZE: [2], JITTER_THRESHOLD: [0, 2] },
   'core/lease/release-replayer.ts': { BATCH_SIZE: [1, 2] },
   'core/shutdown.ts': { REJECTIONS_PER_TICK: [1] },
-  'core/transport/dispatcher.ts': { EAGER_BATCH_SIZE: [2, 3] },
-  'core/transport/shard-breaker.ts': { MAX_TRIAL_COMMANDS: [1] },
-  'core/transport/progress-tracker.ts': { PING_NAME_COUNT: [2] },
+  'core/dispatch/dispatcher.ts': { EAGER_BATCH_SIZE: [2, 3] },
+  'core/dispatch/shard-breaker.ts': { MAX_TRIAL_COMMANDS: [1] },
+  'core/dispatch/progress-tracker.ts': { PING_NAME_COUNT: [2] },
   'core/wait/acquire-attempt.ts': { MANY_REQUESTS: [1, 2] },
   'core/wait/acquisition.ts': { CROWDED_QUEUE_LENGTH: [1, 2] },
   'core/wait/blocker-sampler.ts': { MAX_BLOCKERS_PER_SAMPLE: [1] },
@@ -66,15 +66,15 @@ export const COUNT_KNOBS: KnobTable = {
 
 /** Long schedules cross these thresholds too, but rarely in the middle of a race. */
 export const TIME_KNOBS: KnobTable = {
-  'backends/cas/batch.ts': { PAUSE_AFTER_ERROR_MS: [20, 300] },
+  'store/batch.ts': { PAUSE_AFTER_ERROR_MS: [20, 300] },
   // The shortest leases leave no time for a read before each renewal.
-  'backends/cas/document-cache.ts': { CACHE_TTL_MS: [300, 1000] },
+  'store/document-cache.ts': { CACHE_TTL_MS: [300, 1000] },
   'backends/etcd/grpc/watches.ts': { STREAM_IDLE_MS: [1, 50] },
   'backends/etcd/index.ts': { CONTENTION_TTL_MS: [50] },
   'backends/etcd/notifications/queue-cache.ts': { CACHE_IDLE_MS: [1, 50] },
   'core/request/owner-info.ts': { LONG_HOLD_MS: [100] },
   'core/wait/limit-monitor.ts': { READ_INTERVAL_MS: [200] },
-  'entries/config.ts': { SLOW_ACQUIRE_AFTER_MS: [100], SLOW_ACQUIRE_INTERVAL_MS: [300] },
+  'connect/config.ts': { SLOW_ACQUIRE_AFTER_MS: [100], SLOW_ACQUIRE_INTERVAL_MS: [300] },
   'jobs/scheduler.ts': { MAX_POLL_INTERVAL_MS: [700], RUNNING_POLL_INTERVAL_MS: [300] },
 }
 

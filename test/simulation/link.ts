@@ -7,8 +7,8 @@ import type {
   CommandResult,
   QueueSnapshot,
 } from '../../src/contract.ts'
-import { BackendError } from '../../src/errors.ts'
-import { getQueueName } from '../../src/util/command.ts'
+import { BackendError } from '../../src/errors/errors.ts'
+import { getQueueName } from '../../src/command.ts'
 import type { MessageKind } from './plan.ts'
 import type { ClientContext } from './server.ts'
 import type { RemoteNode, Subscriber, Wire } from './wire.ts'

@@ -7,7 +7,7 @@
  * any client was notified of its grant.
  */
 import type { RequestSnapshot, QueueSnapshot } from '../../src/contract.ts'
-import type { Queue, QueueEntry } from '../../src/backends/engine/lock-table.ts'
+import type { Queue, QueueEntry } from '../../src/queue/lock-table.ts'
 import type { Recorder } from '../harness/history/history.ts'
 
 /** A request as it appears in a queue snapshot. */

@@ -5,7 +5,7 @@
  * The differential tests show that the Lua and SQL implementations equal this table. They cannot
  * see a bug that all three share.
  */
-import type { ClockReading, LockTable } from '../../src/backends/engine/lock-table.ts'
+import type { ClockReading, LockTable } from '../../src/queue/lock-table.ts'
 import type { AcquireResult } from '../../src/contract.ts'
 import type { Violation } from '../harness/history/history.ts'
 import type { Library } from './library.ts'
@@ -152,7 +152,7 @@ export const tableMutants: readonly Mutant[] = [
     // Reverts caaf50c3.
     patches: [
       {
-        file: 'backends/engine/lock-table.ts',
+        file: 'queue/lock-table.ts',
         find: 'getClientRemainingMs(entry, now), ttlMs)',
         replace: `ttlMs)
   if (entry.clientLeaseStartAt !== undefined)

@@ -2,7 +2,7 @@
 import type { Mutant } from './mutant.ts'
 
 const QUEUE_LUA = 'backends/redis/queue/queue.lua'
-const LOCK_TABLE = 'backends/engine/lock-table.ts'
+const LOCK_TABLE = 'queue/lock-table.ts'
 
 /** By the name of the model that catches them. */
 export const TIME_MUTANTS: Readonly<Record<string, readonly Mutant[]>> = {
@@ -27,7 +27,7 @@ export const TIME_MUTANTS: Readonly<Record<string, readonly Mutant[]>> = {
       description: 'a store may delete a document a day after its last write',
       patches: [
         {
-          file: 'backends/cas/document-cache.ts',
+          file: 'store/document-cache.ts',
           find: 'stored.endsAt + RETENTION_MS',
           replace: 'copy.now.wallMs + RETENTION_MS',
         },

@@ -1,5 +1,5 @@
 import { describe, expect, onTestFinished, test } from 'vitest'
-import { BackendError } from '../../src/errors.ts'
+import { BackendError } from '../../src/errors/errors.ts'
 import type { Candidate } from '../../src/index.ts'
 import type { Process, World } from '../harness/helpers/world.ts'
 import { createWorld } from '../harness/helpers/world.ts'

@@ -2,7 +2,7 @@
 import { readFileSync } from 'node:fs'
 import { Registry } from 'prom-client'
 import { expect, onTestFinished, test, vi } from 'vitest'
-import { BackendError } from '../../src/errors.ts'
+import { BackendError } from '../../src/errors/errors.ts'
 import { realRuntime } from '../../src/runtime/runtime.ts'
 import { instrument } from '../../src/telemetry/prometheus.ts'
 import { createWorld, trackOutcome } from '../harness/helpers/world.ts'

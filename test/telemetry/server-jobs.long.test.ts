@@ -1,5 +1,5 @@
 import { describe, expect, onTestFinished, test, vi } from 'vitest'
-import { BackendError } from '../../src/errors.ts'
+import { BackendError } from '../../src/errors/errors.ts'
 import { realRuntime } from '../../src/runtime/runtime.ts'
 import type { ProcessOptions } from '../harness/helpers/world.ts'
 import { createWorld } from '../harness/helpers/world.ts'

@@ -1,7 +1,7 @@
 import * as fc from 'fast-check'
 import { expect, test } from 'vitest'
-import { BackendError, LockBusyError } from '../../src/errors.ts'
-import { formatError, getStackFrames } from '../../src/util/format-error.ts'
+import { BackendError, LockBusyError } from '../../src/errors/errors.ts'
+import { formatError, getStackFrames } from '../../src/errors/format-error.ts'
 import { collectWarnings, createWorld, trackOutcome } from '../harness/helpers/world.ts'
 
 function fail(): never {

@@ -79,7 +79,10 @@ export function generatePublicApi(): string {
     .map(([path, file]) => {
       // For the entry point of a backend, list only what differs from the main one.
       const names = [...readApi(file)]
-        .filter(([name, text]) => !/\/entries\/(?!store\.)/.test(file) || main.get(name) !== text)
+        .filter(
+          ([name, text]) =>
+            !/\/entry-points\/(?!store\.|kubernetes\.)/.test(file) || main.get(name) !== text,
+        )
         .sort(([a], [b]) => (a < b ? -1 : 1))
       return `== ${path.replace('.', 'holdfast')}\n\n${names.map(([, text]) => text).join('')}`
     })

@@ -1,6 +1,6 @@
-import type { BackendDefinition } from '../shared/backend-definition.ts'
-import { LazyBackend } from '../shared/lazy.ts'
-import { diagnoseCertificateCheck } from '../shared/parse-url.ts'
+import type { BackendDefinition } from '../../backend-kit/backend-definition.ts'
+import { LazyBackend } from '../../backend-kit/lazy-backend.ts'
+import { diagnoseCertificateCheck } from '../../backend-kit/url/parse-url.ts'
 import { ETCD_CLAIM_TIMEOUT_MS, parseEtcdUrl } from './url.ts'
 
 export const ETCD: BackendDefinition = {

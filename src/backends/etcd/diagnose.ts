@@ -1,14 +1,14 @@
 /** Checks the connected etcd member for conditions that weaken the locking guarantees. */
 import type { Backend, Diagnostic } from '../../contract.ts'
-import { BackendError } from '../../errors.ts'
+import { BackendError } from '../../errors/errors.ts'
 import {
   warningDiagnostic,
   errorDiagnostic,
   diagnoseLatency,
   namespaceDiagnostic,
   okDiagnostic,
-} from '../shared/diagnostics.ts'
-import { diagnoseWithTrialLock } from '../shared/trial-lock.ts'
+} from '../../backend-kit/diagnostics.ts'
+import { diagnoseWithTrialLock } from '../../backend-kit/trial-lock.ts'
 import { realRuntime } from '../../runtime/runtime.ts'
 import type { EtcdClient } from './grpc/client.ts'
 import { MixedClustersError } from './grpc/cluster-id.ts'

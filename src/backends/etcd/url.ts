@@ -10,17 +10,17 @@
  */
 import { resolve } from 'node:path'
 import { escapeControlChars } from '../../util/format.ts'
-import type { UrlErrorFactory } from '../shared/url-error.ts'
+import type { UrlErrorFactory } from '../../backend-kit/url/url-error.ts'
 import {
   isCertificateCheckSkipped,
   parseHostList,
   parseKeyPrefix,
   parseQueryParameters,
   splitServerUrl,
-} from '../shared/parse-url.ts'
-import { readCredentialFile } from '../shared/read-credential-file.ts'
-import { suggestUrl } from '../shared/suggest-url.ts'
-import { createUrlErrorFactory } from '../shared/url-error.ts'
+} from '../../backend-kit/url/parse-url.ts'
+import { readCredentialFile } from '../../backend-kit/read-credential-file.ts'
+import { suggestUrl } from '../../backend-kit/url/suggest-url.ts'
+import { createUrlErrorFactory } from '../../backend-kit/url/url-error.ts'
 import type { TlsOptions } from './grpc/connection.ts'
 import type { ClientOptions } from './grpc/client.ts'
 import type { KeyPrefixes } from './key-space.ts'

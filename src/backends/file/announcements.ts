@@ -7,8 +7,8 @@
 import type { FSWatcher } from 'node:fs'
 import { closeSync, constants, watch, writeSync } from 'node:fs'
 import { join } from 'node:path'
-import { Watchers } from '../shared/watchers.ts'
-import { createFile, openFile } from './entries.ts'
+import { Watchers } from '../../backend-kit/watchers.ts'
+import { createFile, openFile } from './safe-fs.ts'
 
 const FILE_NAME = 'announcements'
 

@@ -5,9 +5,9 @@
  * time namespace offsets it. A store therefore records which clock its timestamps came from.
  */
 import { uptime } from 'node:os'
-import { BackendError } from '../../errors.ts'
-import { readBootId, readTimeNamespace } from '../shared/platform.ts'
-import type { ClockReading } from '../engine/lock-table.ts'
+import { BackendError } from '../../errors/errors.ts'
+import { readBootId, readTimeNamespace } from '../../runtime/platform.ts'
+import type { ClockReading } from '../../queue/lock-table.ts'
 import { readMachineClockMs } from '../../runtime/runtime.ts'
 
 /** Identifies the clock of a store. Two times are comparable only if both fields are equal. */

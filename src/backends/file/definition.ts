@@ -1,4 +1,4 @@
-import type { BackendDefinition } from '../shared/backend-definition.ts'
+import type { BackendDefinition } from '../../backend-kit/backend-definition.ts'
 import { createFileBackend } from './index.ts'
 import { parseFileUrl } from './url.ts'
 

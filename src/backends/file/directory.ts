@@ -17,11 +17,11 @@ import {
 } from 'node:fs'
 import { homedir, userInfo } from 'node:os'
 import { dirname, isAbsolute, join, resolve } from 'node:path'
-import { BackendError } from '../../errors.ts'
-import { getErrorCode } from '../../util/error-info.ts'
-import { IS_LINUX, IS_WINDOWS } from '../shared/platform.ts'
+import { BackendError } from '../../errors/errors.ts'
+import { getErrorCode } from '../../errors/error-info.ts'
+import { IS_LINUX, IS_WINDOWS } from '../../runtime/platform.ts'
 import { quoteForShell } from '../../util/shell.ts'
-import { assertNoLink, tryUnlink } from './entries.ts'
+import { assertNoLink, tryUnlink } from './safe-fs.ts'
 import { FOREIGN_OWNER_ADVICE, UNUSABLE_DIRECTORY_ADVICE, toFileError } from './errors.ts'
 
 /** A write takes milliseconds, so a temporary file this old was left by a dead process. */

@@ -30,18 +30,18 @@ import {
 import type { Server, Socket } from 'node:net'
 import { connect, createServer } from 'node:net'
 import { basename, dirname, join } from 'node:path'
-import { BackendError, StoreRemovedError } from '../../errors.ts'
+import { BackendError, StoreRemovedError } from '../../errors/errors.ts'
 import {
   DEAD_SOCKET_ERROR_CODE,
   REFUSES_WHEN_BACKLOG_FULL,
   IS_WINDOWS,
   resolveSocketPath,
-} from '../shared/platform.ts'
-import { toPages } from '../shared/to-pages.ts'
-import { getErrorCode } from '../../util/error-info.ts'
+} from '../../runtime/platform.ts'
+import { toPages } from '../../backend-kit/to-pages.ts'
+import { getErrorCode } from '../../errors/error-info.ts'
 import type { Timer } from '../../runtime/runtime.ts'
 import { realRuntime } from '../../runtime/runtime.ts'
-import { assertNoLink, createFile, MAX_OPEN_FILES, NO_FOLLOW_FLAGS, tryUnlink } from './entries.ts'
+import { assertNoLink, createFile, MAX_OPEN_FILES, NO_FOLLOW_FLAGS, tryUnlink } from './safe-fs.ts'
 import { hasPipeReader, openPipe } from './pipe.ts'
 
 /** If a store has more sockets than this, a process that opens it removes those of dead peers. */

@@ -6,8 +6,8 @@
  * non-blocking open for writing fails if the pipe has no reader, including across containers.
  */
 import { closeSync, constants, openSync, renameSync } from 'node:fs'
-import { getErrorCode } from '../../util/error-info.ts'
-import { NO_FOLLOW_FLAGS, tryUnlink } from './entries.ts'
+import { getErrorCode } from '../../errors/error-info.ts'
+import { NO_FOLLOW_FLAGS, tryUnlink } from './safe-fs.ts'
 
 const { O_RDWR, O_WRONLY } = constants
 

@@ -12,8 +12,8 @@ import {
   readPidNamespace,
   readProcessStat,
 } from '../../runtime/procfs.ts'
-import { getErrorCode } from '../../util/error-info.ts'
-import { IS_LINUX } from '../shared/platform.ts'
+import { getErrorCode } from '../../errors/error-info.ts'
+import { IS_LINUX } from '../../runtime/platform.ts'
 
 export interface ProcessIdentity {
   readonly pid: number

@@ -1,6 +1,6 @@
 /** Parses `file:` URLs. */
-import { decodeUrlPart, createUrlErrorFactory } from '../shared/url-error.ts'
-import { IS_WINDOWS } from '../shared/platform.ts'
+import { decodeUrlPart, createUrlErrorFactory } from '../../backend-kit/url/url-error.ts'
+import { IS_WINDOWS } from '../../runtime/platform.ts'
 
 /**
  * Parses `file:./locks` or `file:/var/lib/locks`, with an optional `?shared`.

@@ -6,7 +6,7 @@
  * always applies, and its pipeline raises an error if the condition is false.
  */
 import type { Db, Document } from 'mongodb'
-import type { WriteRequest } from '../cas/store.ts'
+import type { WriteRequest } from '../../store/store.ts'
 
 /** An expression that fails with `CONVERSION_FAILURE`, which aborts its statement. */
 const RAISE_ERROR = { $toInt: '$$ROOT' }

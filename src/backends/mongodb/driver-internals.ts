@@ -1,6 +1,6 @@
 /** The only code that uses undocumented members of the MongoDB driver. */
 import type { MongoClient, MongoClientOptions } from 'mongodb'
-import { BackendError } from '../../errors.ts'
+import { BackendError } from '../../errors/errors.ts'
 
 /** The undocumented members of `MongoClient` that the backend uses. */
 export interface MongodbInternals {

@@ -1,8 +1,8 @@
 /** Translates the errors of the MongoDB driver into those of the contract. */
-import type { BackendError } from '../../errors.ts'
-import { getErrorMessage } from '../../util/error-info.ts'
-import type { ErrorRule } from '../shared/error-mapping.ts'
-import { toBackendError } from '../shared/error-mapping.ts'
+import type { BackendError } from '../../errors/errors.ts'
+import { getErrorMessage } from '../../errors/error-info.ts'
+import type { ErrorRule } from '../../backend-kit/error-mapping.ts'
+import { toBackendError } from '../../backend-kit/error-mapping.ts'
 
 export const MAX_TIME_EXPIRED = 50
 export const AUTHENTICATION_FAILED = 18

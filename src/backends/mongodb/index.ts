@@ -3,7 +3,7 @@
  *
  * Each lock name has one document in one collection, whose field `value` is the serialized
  * queue. A client reads the document and updates it if its version is unchanged (see
- * `cas/queue-document.ts`). Writes use the majority write concern, so locks survive a failover. A
+ * `store/queue-document.ts`). Writes use the majority write concern, so locks survive a failover. A
  * former primary can serve stale reads until it steps down. A write that follows one fails, and a
  * final result without a write is confirmed with the read concern `linearizable`.
  */
@@ -19,26 +19,29 @@ import type {
 import { loadMongoDriver } from './load-driver.ts'
 import type { Backend, Diagnostic } from '../../contract.ts'
 import { REQUEST_TIMEOUT_MS } from '../../contract.ts'
-import { BackendError } from '../../errors.ts'
-import { closedError } from '../shared/errors.ts'
-import type { ConnectionFactory } from '../shared/connection-manager.ts'
-import { ConnectionManager, SETUP_TIMEOUT_MS } from '../shared/connection-manager.ts'
-import type { LookupTracker } from '../shared/lookup-tracker.ts'
-import { getErrorCode } from '../../util/error-info.ts'
+import { BackendError } from '../../errors/errors.ts'
+import { closedError } from '../../backend-kit/errors.ts'
+import type { ConnectionFactory } from '../../backend-kit/connection/connection-manager.ts'
+import {
+  ConnectionManager,
+  SETUP_TIMEOUT_MS,
+} from '../../backend-kit/connection/connection-manager.ts'
+import type { LookupTracker } from '../../backend-kit/connection/lookup-tracker.ts'
+import { getErrorCode } from '../../errors/error-info.ts'
 import { StallAwareTimerQueue } from '../../runtime/timeout-clock.ts'
 import { realRuntime } from '../../runtime/runtime.ts'
-import type { Log } from '../../util/log.ts'
+import type { Log } from '../../log/log.ts'
 import { nextLoopIteration } from '../../runtime/next-tick.ts'
-import { CasBackend } from '../cas/backend.ts'
-import { RequestBatcher } from '../cas/batch.ts'
-import { InterruptedBatchError } from '../cas/interrupted-batch-error.ts'
-import type { ChangeListener, PooledStore, SummaryUpdate } from '../cas/pooled-store.ts'
-import { MAX_ATTACHED_VALUE_LENGTH } from '../cas/pooled-store.ts'
-import { withReplyTimeout } from '../cas/request-tracker.ts'
-import type { ScannedName } from '../cas/list-unexpired.ts'
-import { listUnexpired } from '../cas/list-unexpired.ts'
-import type { WriteRequest, ReadResult, Store } from '../cas/store.ts'
-import { MAX_CLOCK_SKEW_MS } from '../cas/store.ts'
+import { CasBackend } from '../../store/backend.ts'
+import { RequestBatcher } from '../../store/batch.ts'
+import { InterruptedBatchError } from '../../store/interrupted-batch-error.ts'
+import type { ChangeListener, PooledStore, SummaryUpdate } from '../../store/pooled-store.ts'
+import { MAX_ATTACHED_VALUE_LENGTH } from '../../store/pooled-store.ts'
+import { withReplyTimeout } from '../../store/request-tracker.ts'
+import type { ScannedName } from '../../store/list-unexpired.ts'
+import { listUnexpired } from '../../store/list-unexpired.ts'
+import type { WriteRequest, ReadResult, Store } from '../../store/store.ts'
+import { MAX_CLOCK_SKEW_MS } from '../../store/store.ts'
 import { BatchWriter, DUPLICATE_KEY, toWriteConcernTimeoutMs } from './batch.ts'
 import type { Topology } from './diagnose.ts'
 import { diagnose } from './diagnose.ts'

@@ -1,6 +1,6 @@
-/** Loads the driver. See `../shared/load-driver.ts` for the rule about `import()`. */
+/** Loads the driver. See `../../backend-kit/load-driver.ts` for the rule about `import()`. */
 import type * as mongodb from 'mongodb'
-import { createLoadError } from '../shared/load-driver.ts'
+import { createLoadError } from '../../backend-kit/load-driver.ts'
 
 export async function loadMongoDriver(): Promise<typeof mongodb> {
   try {

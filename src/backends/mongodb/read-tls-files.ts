@@ -1,4 +1,4 @@
-import { readCredentialFile } from '../shared/read-credential-file.ts'
+import { readCredentialFile } from '../../backend-kit/read-credential-file.ts'
 
 /** The URL parameter for each TLS option, in lowercase, because the driver ignores their case. */
 const FILE_PARAMETERS = [

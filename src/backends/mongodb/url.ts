@@ -1,16 +1,16 @@
 /** Validates a MongoDB URL before the driver parses it. */
-import type { NameRule } from '../shared/namespace-parameter.ts'
-import { getNamespaceParameter } from '../shared/namespace-parameter.ts'
-import type { UrlErrorFactory } from '../shared/url-error.ts'
+import type { NameRule } from '../../backend-kit/url/namespace-parameter.ts'
+import { getNamespaceParameter } from '../../backend-kit/url/namespace-parameter.ts'
+import type { UrlErrorFactory } from '../../backend-kit/url/url-error.ts'
 import {
   getOnlyValue,
   isSecurityParameter,
   parseHostList,
   splitQuery,
   splitServerUrl,
-} from '../shared/parse-url.ts'
-import { checkCredentialPath } from '../shared/read-credential-file.ts'
-import { createUrlErrorFactory } from '../shared/url-error.ts'
+} from '../../backend-kit/url/parse-url.ts'
+import { checkCredentialPath } from '../../backend-kit/read-credential-file.ts'
+import { createUrlErrorFactory } from '../../backend-kit/url/url-error.ts'
 
 /** The driver rejects the names that it does not know. They depend on its version. */
 const SECURITY_SYNTAX = { names: /^\w{1,64}$/, example: '?tls=true' }

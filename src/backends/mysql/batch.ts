@@ -1,7 +1,7 @@
 /** Reads and writes the rows of several lock names with one statement. */
 import type { ResultSetHeader, RowDataPacket } from 'mysql2/promise'
-import { BackendError } from '../../errors.ts'
-import type { ReadResult, WriteRequest } from '../cas/store.ts'
+import { BackendError } from '../../errors/errors.ts'
+import type { ReadResult, WriteRequest } from '../../store/store.ts'
 import { IDENTIFY_SERVER_SQL, isBatchingVersion } from './batch-support.ts'
 import type { ConnectionPool } from './pool.ts'
 import type { AllowedServers, ReadRow } from './statements.ts'

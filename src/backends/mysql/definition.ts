@@ -1,8 +1,8 @@
-import type { BackendDefinition } from '../shared/backend-definition.ts'
-import { poolRequiredError } from '../shared/backend-definition.ts'
-import { CAS_CLAIM_TIMEOUT_MS } from '../shared/cas-claim-timeout.ts'
-import { LazyBackend } from '../shared/lazy.ts'
-import { diagnoseCertificateCheck } from '../shared/parse-url.ts'
+import type { BackendDefinition } from '../../backend-kit/backend-definition.ts'
+import { poolRequiredError } from '../../backend-kit/backend-definition.ts'
+import { CAS_CLAIM_TIMEOUT_MS } from '../../store/claim-timeout.ts'
+import { LazyBackend } from '../../backend-kit/lazy-backend.ts'
+import { diagnoseCertificateCheck } from '../../backend-kit/url/parse-url.ts'
 import type { MysqlPool } from './url.ts'
 import { parseMysqlUrl } from './url.ts'
 

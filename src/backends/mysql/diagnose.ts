@@ -6,7 +6,7 @@ import {
   errorDiagnostic,
   namespaceDiagnostic,
   okDiagnostic,
-} from '../shared/diagnostics.ts'
+} from '../../backend-kit/diagnostics.ts'
 import { READ_ONLY_MESSAGE, diagnoseReplication } from './replication.ts'
 import type { Query } from './table.ts'
 import { formatSharedDatabaseWarning, hasOtherTables } from './table.ts'

@@ -1,7 +1,7 @@
 /** The only code that uses undocumented members of mysql2. */
 import type { Socket } from 'node:net'
 import type { PoolOptions } from 'mysql2'
-import { BackendError } from '../../errors.ts'
+import { BackendError } from '../../errors/errors.ts'
 import type { MysqlPool } from './url.ts'
 
 /** The undocumented members of mysql2 that the backend uses. */

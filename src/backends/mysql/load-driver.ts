@@ -1,6 +1,6 @@
-/** Loads the driver. See `../shared/load-driver.ts` for the rule about `import()`. */
+/** Loads the driver. See `../../backend-kit/load-driver.ts` for the rule about `import()`. */
 import type * as mysql2 from 'mysql2'
-import { createLoadError } from '../shared/load-driver.ts'
+import { createLoadError } from '../../backend-kit/load-driver.ts'
 
 export async function loadMysqlDriver(): Promise<typeof mysql2> {
   try {

@@ -7,7 +7,7 @@
  */
 import type { NewServerEvent } from '../../contract.ts'
 import { LOCK_DELAY_MS } from '../../contract.ts'
-import { createSerialExecutor } from '../shared/serial-executor.ts'
+import { createSerialExecutor } from '../../backend-kit/serial-executor.ts'
 import type { ServerRow } from './statements.ts'
 import { STARTED_AFTER_SQL, toMarkerWrite } from './statements.ts'
 import type { Query } from './table.ts'

@@ -9,16 +9,16 @@ import { connect } from 'node:net'
 import type { Connection, PoolOptions, QueryError } from 'mysql2'
 import type { PendingOperation } from '../../contract.ts'
 import { realRuntime } from '../../runtime/runtime.ts'
-import type { BackendError } from '../../errors.ts'
-import { catchParserErrors } from '../shared/catch-parser-errors.ts'
-import type { AddressOptions } from '../shared/connect-to-host.ts'
-import { openFirstAddress } from '../shared/connect-to-host.ts'
+import type { BackendError } from '../../errors/errors.ts'
+import { catchParserErrors } from '../../backend-kit/connection/catch-parser-errors.ts'
+import type { AddressOptions } from '../../backend-kit/connection/connect-to-host.ts'
+import { openFirstAddress } from '../../backend-kit/connection/connect-to-host.ts'
 import {
   SERVER_SOCKET_OPTIONS,
   SETUP_TIMEOUT_MS,
   TCP_KEEP_ALIVE_MS,
-} from '../shared/connection-manager.ts'
-import type { LookupTracker } from '../shared/lookup-tracker.ts'
+} from '../../backend-kit/connection/connection-manager.ts'
+import type { LookupTracker } from '../../backend-kit/connection/lookup-tracker.ts'
 import { getCurrentSocket } from './driver-internals.ts'
 import { loadMysqlDriver } from './load-driver.ts'
 

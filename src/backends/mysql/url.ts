@@ -1,13 +1,18 @@
 /** Parses MySQL and MariaDB URLs, and declares the pool type without importing mysql2. */
-import type { NameRule } from '../shared/namespace-parameter.ts'
-import { getNamespaceParameter } from '../shared/namespace-parameter.ts'
-import { getOnlyValue, parseHostList, splitQuery, splitServerUrl } from '../shared/parse-url.ts'
-import type { CredentialKind } from '../shared/read-credential-file.ts'
-import { readCredentialFile } from '../shared/read-credential-file.ts'
-import type { QueryParameter } from '../shared/parse-url.ts'
-import { suggestUrl } from '../shared/suggest-url.ts'
-import { decodeUrlPart, createUrlErrorFactory } from '../shared/url-error.ts'
-import { isObject } from '../../util/validate.ts'
+import type { NameRule } from '../../backend-kit/url/namespace-parameter.ts'
+import { getNamespaceParameter } from '../../backend-kit/url/namespace-parameter.ts'
+import {
+  getOnlyValue,
+  parseHostList,
+  splitQuery,
+  splitServerUrl,
+} from '../../backend-kit/url/parse-url.ts'
+import type { CredentialKind } from '../../backend-kit/read-credential-file.ts'
+import { readCredentialFile } from '../../backend-kit/read-credential-file.ts'
+import type { QueryParameter } from '../../backend-kit/url/parse-url.ts'
+import { suggestUrl } from '../../backend-kit/url/suggest-url.ts'
+import { decodeUrlPart, createUrlErrorFactory } from '../../backend-kit/url/url-error.ts'
+import { isObject } from '../../validation/validate.ts'
 
 /** A mysql2 pool, with either the callback or the promise API. */
 export interface MysqlPool {

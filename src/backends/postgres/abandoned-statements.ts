@@ -1,4 +1,4 @@
-import { BackendError } from '../../errors.ts'
+import { BackendError } from '../../errors/errors.ts'
 import type { Connection, ResultRow } from './client.ts'
 import { isServerError } from './errors.ts'
 

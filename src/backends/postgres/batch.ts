@@ -4,9 +4,9 @@
  * exhaust a pool, and many commands share one disk flush.
  */
 import type { Command, Op } from '../../contract.ts'
-import { getQueueName, throwUnknownCommand } from '../../util/command.ts'
-import { getPostgresNamespace } from '../../util/postgres-namespace.ts'
-import { toMicros } from '../engine/reply-decoder.ts'
+import { getQueueName, throwUnknownCommand } from '../../command.ts'
+import { getPostgresNamespace } from './namespace.ts'
+import { toMicros } from '../../backend-kit/reply-decoder.ts'
 import type { Clocks } from '../../runtime/runtime.ts'
 import type { Connection } from './client.ts'
 import { isServerError, isRetryableRollback, toPostgresBackendError } from './errors.ts'

@@ -2,7 +2,7 @@
 import { existsSync } from 'node:fs'
 import { homedir } from 'node:os'
 import { join } from 'node:path'
-import { IS_WINDOWS } from '../shared/platform.ts'
+import { IS_WINDOWS } from '../../runtime/platform.ts'
 
 /** Returns the path of a file in `~/.postgresql`, such as `root.crt`, if the file exists. */
 export function findDefaultTlsFile(name: string): string | undefined {

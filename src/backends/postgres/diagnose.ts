@@ -6,8 +6,8 @@ import {
   diagnoseLatency,
   namespaceDiagnostic,
   okDiagnostic,
-} from '../shared/diagnostics.ts'
-import { diagnoseWithTrialLock } from '../shared/trial-lock.ts'
+} from '../../backend-kit/diagnostics.ts'
+import { diagnoseWithTrialLock } from '../../backend-kit/trial-lock.ts'
 import { realRuntime } from '../../runtime/runtime.ts'
 import type { ResultRow } from './client.ts'
 import type { WalReceiver } from './diagnose-standbys.ts'

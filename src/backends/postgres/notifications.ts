@@ -10,10 +10,10 @@
  */
 import { createHash } from 'node:crypto'
 import type { BackendEvent, RequestRef } from '../../contract.ts'
-import { DEFAULT_SCHEMA } from '../../util/postgres-namespace.ts'
-import { Listeners } from '../shared/listeners.ts'
-import type { ConnectionManager } from '../shared/connection-manager.ts'
-import { Watchers } from '../shared/watchers.ts'
+import { DEFAULT_SCHEMA } from './namespace.ts'
+import { Listeners } from '../../backend-kit/listeners.ts'
+import type { ConnectionManager } from '../../backend-kit/connection/connection-manager.ts'
+import { Watchers } from '../../backend-kit/watchers.ts'
 import type { Runtime, Timer } from '../../runtime/runtime.ts'
 import type { Connection } from './client.ts'
 

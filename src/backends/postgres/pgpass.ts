@@ -3,10 +3,10 @@
  * itself, and older versions of postgres.js do not support it.
  */
 import { readFileSync, statSync } from 'node:fs'
-import { getErrorMessage } from '../../util/error-info.ts'
+import { getErrorMessage } from '../../errors/error-info.ts'
 import { quoteForShell } from '../../util/shell.ts'
-import { IS_WINDOWS } from '../shared/platform.ts'
-import { MAX_FILE_BYTES } from '../shared/read-credential-file.ts'
+import { IS_WINDOWS } from '../../runtime/platform.ts'
+import { MAX_FILE_BYTES } from '../../backend-kit/read-credential-file.ts'
 import { findDefaultPasswordFile } from './default-files.ts'
 import { readVariable } from './variables.ts'
 

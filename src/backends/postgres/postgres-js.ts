@@ -10,8 +10,8 @@ import type { Socket } from 'node:net'
 import { isIP } from 'node:net'
 import { connect as encrypt } from 'node:tls'
 import type postgres from 'postgres'
-import { BackendError } from '../../errors.ts'
-import { createSerialExecutor } from '../shared/serial-executor.ts'
+import { BackendError } from '../../errors/errors.ts'
+import { createSerialExecutor } from '../../backend-kit/serial-executor.ts'
 import type {
   Connection,
   ConnectionOptions,

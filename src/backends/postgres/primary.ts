@@ -1,5 +1,5 @@
 /** Keeps statements on the primary, and tells the primary from a standby. */
-import { getErrorCode } from '../../util/error-info.ts'
+import { getErrorCode } from '../../errors/error-info.ts'
 import type { Connection } from './client.ts'
 
 /** Stops Pgpool from treating a SELECT as a read and routing it to a standby. */

@@ -11,8 +11,8 @@
  * the server that has executed the commands, even if a pooler has switched servers.
  */
 import type { NewServerEvent } from '../../contract.ts'
-import { BackendError } from '../../errors.ts'
-import { getPostgresNamespace } from '../../util/postgres-namespace.ts'
+import { BackendError } from '../../errors/errors.ts'
+import { getPostgresNamespace } from './namespace.ts'
 import type { Connection, ResultRow } from './client.ts'
 import { isFunctionRefused, toPostgresBackendError } from './errors.ts'
 

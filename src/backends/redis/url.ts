@@ -13,17 +13,17 @@
  * The prefix is not named `keyPrefix`, because ioredis would take that for its own option, which
  * holdfast ignores. A URL and a client that is made from it would then not exclude each other.
  */
-import type { Address } from '../shared/parse-url.ts'
+import type { Address } from '../../backend-kit/url/parse-url.ts'
 import {
   isCertificateCheckSkipped,
   parseKeyPrefix,
   parseHostList,
   parseQueryParameters,
   splitServerUrl,
-} from '../shared/parse-url.ts'
-import { suggestUrl } from '../shared/suggest-url.ts'
-import type { UrlErrorFactory } from '../shared/url-error.ts'
-import { decodeUrlPart, createUrlErrorFactory } from '../shared/url-error.ts'
+} from '../../backend-kit/url/parse-url.ts'
+import { suggestUrl } from '../../backend-kit/url/suggest-url.ts'
+import type { UrlErrorFactory } from '../../backend-kit/url/url-error.ts'
+import { decodeUrlPart, createUrlErrorFactory } from '../../backend-kit/url/url-error.ts'
 
 /** What surrounds the full name of a lock in its plain key. */
 export interface PlainKeyFormat {

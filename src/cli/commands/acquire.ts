@@ -2,7 +2,7 @@
 import type { Locks } from '../../locks.ts'
 import type { DetachedLease } from '../../primitives/detached-lease.ts'
 import { pollForSignals } from '../../runtime/next-tick.ts'
-import { isLockBusyError } from '../../util/error-info.ts'
+import { isLockBusyError } from '../../errors/error-info.ts'
 import type { CliCommand } from '../args.ts'
 import { COMMON_OPTIONS, DURATION_HELP, defineCommand } from '../args.ts'
 import { EXIT_CODE, ExitError, usageError } from '../exit.ts'

@@ -1,7 +1,7 @@
 /** `holdfast doctor`: runs the backend's diagnostics and prints the results. */
 import { styleText } from 'node:util'
 import type { Diagnostic } from '../../contract.ts'
-import { getErrorMessage } from '../../util/error-info.ts'
+import { getErrorMessage } from '../../errors/error-info.ts'
 import type { CliCommand } from '../args.ts'
 import { COMMON_OPTIONS, defineCommand } from '../args.ts'
 import { withLockClient } from '../open-client.ts'

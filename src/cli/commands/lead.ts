@@ -1,7 +1,7 @@
 /** `holdfast lead NAME -- command…`: runs a command whenever this process is the leader. */
 import { setTimeout as sleep } from 'node:timers/promises'
-import { getErrorCode } from '../../util/error-info.ts'
-import { WarningLimiter } from '../../util/warning-limiter.ts'
+import { getErrorCode } from '../../errors/error-info.ts'
+import { WarningLimiter } from '../../log/warning-limiter.ts'
 import { realRuntime } from '../../runtime/runtime.ts'
 import { shouldRetryCampaign } from '../../primitives/should-retry-campaign.ts'
 import { subscribe } from '../../telemetry/subscribe.ts'

@@ -17,7 +17,7 @@ import { STATUSES, compareStatuses, needsAttention } from '../../admin/statuses.
 import type { Locks } from '../../locks.ts'
 import { findJobRun } from '../../jobs/status.ts'
 import type { JobStatus } from '../../jobs/types.ts'
-import { getErrorMessage } from '../../util/error-info.ts'
+import { getErrorMessage } from '../../errors/error-info.ts'
 import type { CliCommand } from '../args.ts'
 import { COMMON_OPTIONS, defineCommand } from '../args.ts'
 import { assessSelectedLocks } from '../assess-selected-locks.ts'

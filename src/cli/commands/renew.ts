@@ -1,5 +1,5 @@
 /** `holdfast renew NAME`: extends a detached lease. */
-import { LeaseLostError } from '../../errors.ts'
+import { LeaseLostError } from '../../errors/errors.ts'
 import { formatDuration } from '../../util/format.ts'
 import type { CliCommand } from '../args.ts'
 import { COMMON_OPTIONS, DURATION_HELP, defineCommand } from '../args.ts'

@@ -2,7 +2,7 @@
 import { statSync } from 'node:fs'
 import { isAbsolute } from 'node:path'
 import type { Lease } from '../../core/lease/lease.ts'
-import { isLockBusyError } from '../../util/error-info.ts'
+import { isLockBusyError } from '../../errors/error-info.ts'
 import type { CliCommand } from '../args.ts'
 import { COMMON_OPTIONS, DURATION_HELP, defineCommand } from '../args.ts'
 import { closeClient } from '../open-client.ts'

@@ -1,6 +1,6 @@
 /** `holdfast schema`: prints the SQL schema, for teams that manage their own migrations. */
 import { DEFAULT_TABLE, parseMysqlUrl } from '../../backends/mysql/url.ts'
-import { DEFAULT_SCHEMA } from '../../util/postgres-namespace.ts'
+import { DEFAULT_SCHEMA } from '../../backends/postgres/namespace.ts'
 import type { CliCommand } from '../args.ts'
 import { COMMON_OPTIONS, defineCommand } from '../args.ts'
 import { usageError } from '../exit.ts'
@@ -28,7 +28,7 @@ export const schema: CliCommand = defineCommand({
   async execute({ positional: database, values: { url = process.env['HOLDFAST_URL'] } }) {
     if (database !== 'postgres' && database !== 'mysql')
       throw usageError('unknown database; run holdfast schema postgres, or holdfast schema mysql')
-    const { createBackendForUrl } = await import('../../entries/connect.ts')
+    const { createBackendForUrl } = await import('../../connect/connect.ts')
     const kind = url === undefined ? database : createBackendForUrl(url).kind
     if (kind !== database)
       throw usageError(`the URL is for ${kind}; set --url or HOLDFAST_URL to a ${database}:// URL`)

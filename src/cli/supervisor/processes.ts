@@ -5,7 +5,7 @@
  * elsewhere. Imports are kept minimal, so that the watchdog starts quickly.
  */
 import { isatty } from 'node:tty'
-import { IS_LINUX, IS_WINDOWS } from '../../backends/shared/platform.ts'
+import { IS_LINUX, IS_WINDOWS } from '../../runtime/platform.ts'
 import type { OpenFd, ProcessStat } from '../../runtime/procfs.ts'
 import {
   getProcessStatPath,

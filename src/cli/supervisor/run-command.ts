@@ -3,10 +3,10 @@
  * another client can acquire the lock.
  */
 import { setTimeout as sleep } from 'node:timers/promises'
-import type { JobClaim } from '../../jobs/claim.ts'
+import type { JobClaim } from '../../jobs/attempt.ts'
 import type { LeaseHandle, Lease } from '../../core/lease/lease.ts'
 import { formatDuration, formatElapsed } from '../../util/format.ts'
-import { getErrorCode, getErrorMessage } from '../../util/error-info.ts'
+import { getErrorCode, getErrorMessage } from '../../errors/error-info.ts'
 import { selectLeaseClocks } from '../../runtime/lease-clock.ts'
 import { readMachineClockMs } from '../../runtime/runtime.ts'
 import { subscribe } from '../../telemetry/subscribe.ts'

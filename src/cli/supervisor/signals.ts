@@ -3,7 +3,7 @@ import { basename } from 'node:path'
 import { setTimeout as sleep } from 'node:timers/promises'
 import { pollForSignals } from '../../runtime/next-tick.ts'
 import { realRuntime } from '../../runtime/runtime.ts'
-import { IS_WINDOWS } from '../../backends/shared/platform.ts'
+import { IS_WINDOWS } from '../../runtime/platform.ts'
 import { CHILD_SHARES_TERMINAL, trySignal } from './processes.ts'
 import { SignalProbe } from './signal-probe.ts'
 

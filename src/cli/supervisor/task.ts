@@ -1,6 +1,6 @@
 /** The options that `run` and `lead` share, and the task that is built from them. */
 import { spawn } from 'node:child_process'
-import { IS_WINDOWS } from '../../backends/shared/platform.ts'
+import { IS_WINDOWS } from '../../runtime/platform.ts'
 import type { ParsedArgs } from '../args.ts'
 import { usageError } from '../exit.ts'
 import { checkNameHasNoPassword } from '../misplaced-url.ts'

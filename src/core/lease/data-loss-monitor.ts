@@ -10,7 +10,7 @@ import { latest } from '../../runtime/instant.ts'
 import type { Timing } from '../../runtime/timing.ts'
 import type { HeapNode } from '../../util/heap.ts'
 import { Heap } from '../../util/heap.ts'
-import type { Call, Dispatcher } from '../transport/dispatcher.ts'
+import type { Call, Dispatcher } from '../dispatch/dispatcher.ts'
 import { MAX_RETRY_DELAY_MS } from './lease-renewer.ts'
 
 /**

@@ -4,7 +4,7 @@
  */
 import type { Channel, TracingChannel } from 'node:diagnostics_channel'
 import { channel, tracingChannel } from 'node:diagnostics_channel'
-import type { LossReason } from '../../errors.ts'
+import type { LossReason } from '../../errors/errors.ts'
 import type { AsyncContext } from '../../runtime/async-context.ts'
 import { withToJson } from '../../util/json.ts'
 import type { ReleaseOutcome } from './held-lock.ts'

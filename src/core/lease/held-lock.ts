@@ -26,13 +26,13 @@
  * Release requests, the data-loss check and shutdown use this class from outside.
  */
 import type { HeldResult, ReleaseCommand, RenewResult, RequestRef } from '../../contract.ts'
-import type { LossReason } from '../../errors.ts'
-import { LeaseLostError, UnavailableError } from '../../errors.ts'
+import type { LossReason } from '../../errors/errors.ts'
+import { LeaseLostError, UnavailableError } from '../../errors/errors.ts'
 import type { LeaseInstant } from '../../runtime/instant.ts'
 import { addMs, DISTANT_PAST, earliest, latest, msBetween, NEVER } from '../../runtime/instant.ts'
-import { getErrorMessage } from '../../util/error-info.ts'
+import { getErrorMessage } from '../../errors/error-info.ts'
 import { formatDuration } from '../../util/format.ts'
-import type { Dispatcher, SendOptions } from '../transport/dispatcher.ts'
+import type { Dispatcher, SendOptions } from '../dispatch/dispatcher.ts'
 import { GracePeriod } from './grace-period.ts'
 import type { LeaseRenewer, Renewable, RenewalEntry } from './lease-renewer.ts'
 import type { ResolvedOptions } from '../request/options.ts'

@@ -8,19 +8,19 @@
  */
 import type { RenewResult, RequestRef } from '../../contract.ts'
 import { LOCK_DELAY_MS } from '../../contract.ts'
-import { UnavailableError } from '../../errors.ts'
+import { UnavailableError } from '../../errors/errors.ts'
 import type { LeaseInstant } from '../../runtime/instant.ts'
 import { addMs, earliest, msBetween, NEVER } from '../../runtime/instant.ts'
 import type { TimerHandle } from '../../runtime/timer-queue.ts'
 import type { Timing } from '../../runtime/timing.ts'
-import { withJitter } from '../../util/backoff.ts'
+import { withJitter } from '../../errors/backoff.ts'
 import { formatDuration } from '../../util/format.ts'
 import type { HeapNode } from '../../util/heap.ts'
 import { Heap } from '../../util/heap.ts'
 import type { ListNode } from '../../util/linked-list.ts'
 import { LinkedList } from '../../util/linked-list.ts'
-import type { Log } from '../../util/log.ts'
-import type { Call, Dispatcher, Priority } from '../transport/dispatcher.ts'
+import type { Log } from '../../log/log.ts'
+import type { Call, Dispatcher, Priority } from '../dispatch/dispatcher.ts'
 
 /** Renewals that are nearly due join a due one, until the batch has this size. */
 const TARGET_BATCH_SIZE = 64

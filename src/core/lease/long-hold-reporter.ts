@@ -4,8 +4,8 @@
  */
 import type { Clocks } from '../../runtime/runtime.ts'
 import { formatElapsed, escapeControlChars } from '../../util/format.ts'
-import type { Log } from '../../util/log.ts'
-import { WarningLimiter } from '../../util/warning-limiter.ts'
+import type { Log } from '../../log/log.ts'
+import { WarningLimiter } from '../../log/warning-limiter.ts'
 import type { ResolvedOptions } from '../request/options.ts'
 
 /** The function of a `run`. */

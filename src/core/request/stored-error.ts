@@ -1,4 +1,4 @@
-import { toLogLine } from '../../util/format-error.ts'
+import { toLogLine } from '../../errors/format-error.ts'
 import { toSafeString } from './owner-info.ts'
 
 /** The length up to which the name, the code and the message of an error are stored. */

@@ -5,10 +5,10 @@
 import type { TimeoutInstant } from '../../runtime/instant.ts'
 import { addMs, DISTANT_PAST } from '../../runtime/instant.ts'
 import type { Clocks } from '../../runtime/runtime.ts'
-import type { Log } from '../../util/log.ts'
+import type { Log } from '../../log/log.ts'
 import type { ResolvedOptions } from '../request/options.ts'
 import { decodeOwnerInfo, formatOwner, readPermits } from '../request/owner-info.ts'
-import { WarningLimiter } from '../../util/warning-limiter.ts'
+import { WarningLimiter } from '../../log/warning-limiter.ts'
 
 /** A single read would miss a client that is deployed later, so each name is read this often. */
 const READ_INTERVAL_MS = 60_000

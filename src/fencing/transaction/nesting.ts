@@ -3,7 +3,7 @@
  * wait for the row lock of the enclosing transaction, which waits for it.
  */
 import { AsyncLocalStorage } from 'node:async_hooks'
-import { ArgumentTypeError } from '../../errors.ts'
+import { ArgumentTypeError } from '../../errors/errors.ts'
 
 /** A guarded transaction, as those that are nested in its function see it. */
 export interface TransactionScope {

@@ -1,8 +1,8 @@
-import { ArgumentTypeError } from '../../errors.ts'
+import { ArgumentTypeError } from '../../errors/errors.ts'
 import { MAX_TIMER_MS } from '../../runtime/runtime.ts'
-import type { Duration } from '../../util/duration.ts'
+import type { Duration } from '../../validation/duration.ts'
 import { describeValue } from '../../util/format.ts'
-import { checkOptionNames, parsePositiveDuration } from '../../util/validate.ts'
+import { checkOptionNames, parsePositiveDuration } from '../../validation/validate.ts'
 
 /** An isolation level of SQL, in the spelling of most clients or in that of Prisma. */
 export type IsolationLevel =

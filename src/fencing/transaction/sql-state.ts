@@ -1,5 +1,5 @@
 /** Classifies the errors of PostgreSQL and MySQL, whichever driver or ORM reports them. */
-import { getErrorCode, getErrorMessage } from '../../util/error-info.ts'
+import { getErrorCode, getErrorMessage } from '../../errors/error-info.ts'
 
 /** The fields that lead to the driver's error in the errors of Prisma and other ORMs. */
 const WRAPPER_KEYS = ['meta', 'driverAdapterError', 'cause']

@@ -1,7 +1,7 @@
 import { callbackify } from 'node:util'
-import { ArgumentTypeError } from '../../errors.ts'
+import { ArgumentTypeError } from '../../errors/errors.ts'
 import { realRuntime } from '../../runtime/runtime.ts'
-import { isObject } from '../../util/validate.ts'
+import { isObject } from '../../validation/validate.ts'
 import { isInFailedTransaction, isMysqlRollback, isReadOnlyError } from './sql-state.ts'
 
 /** The methods of `pg` and `mysql2` connections whose first argument is a statement. */

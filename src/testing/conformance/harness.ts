@@ -17,7 +17,7 @@ import type {
 import { CLAIM_LEASE_FACTOR, MAX_CAPACITY } from '../../contract.ts'
 import { resolvePolicy } from '../../core/request/policy.ts'
 import { realRuntime } from '../../runtime/runtime.ts'
-import { getErrorCode } from '../../util/error-info.ts'
+import { getErrorCode } from '../../errors/error-info.ts'
 
 /** Connects the conformance suite to the backend under test and to its server's clock. */
 export interface BackendFixture {

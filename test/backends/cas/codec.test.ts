@@ -1,6 +1,6 @@
 /** Documents that are corrupt, or that another version has written. */
 import { expect, test } from 'vitest'
-import type { Store } from '../../../src/backends/cas/index.ts'
+import type { Store } from '../../../src/store/index.ts'
 import { StoreFixture } from '../../harness/helpers/store-fixture.ts'
 
 /** JSON can produce an object that no operator can convert to a string or a number. */

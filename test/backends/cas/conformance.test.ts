@@ -1,6 +1,6 @@
 /** The conformance suite on an in-memory store: healthy, slow, with conflicts and with clock skew. */
 import { expect, test } from 'vitest'
-import type { Store } from '../../../src/entries/store.ts'
+import type { Store } from '../../../src/entry-points/store.ts'
 import type { BackendFixture } from '../../../src/testing/index.ts'
 import { conformance } from '../../../src/testing/index.ts'
 import { describeConformance } from '../../harness/helpers/conformance/suite.ts'

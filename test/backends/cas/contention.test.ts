@@ -3,9 +3,9 @@
  */
 import { expect, test } from 'vitest'
 import type { Backend, Command } from '../../../src/contract.ts'
-import type { Store } from '../../../src/backends/cas/index.ts'
-import { InterruptedBatchError } from '../../../src/backends/cas/interrupted-batch-error.ts'
-import { BackendError } from '../../../src/errors.ts'
+import type { Store } from '../../../src/store/index.ts'
+import { InterruptedBatchError } from '../../../src/store/interrupted-batch-error.ts'
+import { BackendError } from '../../../src/errors/errors.ts'
 import type { Locks } from '../../../src/index.ts'
 import { sleepFor } from '../../../src/runtime/runtime.ts'
 import { trackOutcome } from '../../harness/helpers/world.ts'

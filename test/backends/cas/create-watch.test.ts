@@ -1,6 +1,6 @@
 import { setImmediate } from 'node:timers/promises'
 import { expect, onTestFinished, test, vi } from 'vitest'
-import { createWatch } from '../../../src/backends/cas/create-watch.ts'
+import { createWatch } from '../../../src/store/create-watch.ts'
 
 type Follow = Parameters<typeof createWatch>[0]
 const fail = (): Promise<never> => Promise.reject(new Error('reset'))

@@ -1,7 +1,7 @@
 /** An optimistic write uses an estimate of the store's clock. A wrong estimate must not matter. */
 import { MongoClient } from 'mongodb'
 import { describe, expect, test, vi } from 'vitest'
-import { createBackendForUrl } from '../../../src/entries/connect.ts'
+import { createBackendForUrl } from '../../../src/connect/connect.ts'
 import type { LockRequest } from '../../../src/contract.ts'
 import type { Backend } from '../../../src/contract.ts'
 import { realRuntime } from '../../../src/runtime/runtime.ts'

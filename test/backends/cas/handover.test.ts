@@ -1,6 +1,6 @@
 /** The cost of a handover: its requests, and the messages in sequence from release to grant. */
 import { describe, expect, test } from 'vitest'
-import type { AttachedDocument } from '../../../src/backends/cas/pooled-store.ts'
+import type { AttachedDocument } from '../../../src/store/pooled-store.ts'
 import type { Lease, Locks } from '../../../src/index.ts'
 import { StoreNetwork } from './network.ts'
 

@@ -1,7 +1,7 @@
 /** Writes that arrive late, and writes whose reply is lost. */
 import { expect, test } from 'vitest'
 import type { Backend } from '../../../src/contract.ts'
-import type { WriteRequest } from '../../../src/backends/cas/index.ts'
+import type { WriteRequest } from '../../../src/store/index.ts'
 import { StoreFixture } from '../../harness/helpers/store-fixture.ts'
 
 /** A client whose write reaches the store only when the test calls `deliverWrite`. */

@@ -1,7 +1,7 @@
 /** The CAS backend with many lock names: its polls, its cache, and a backlog at the store. */
 import { expect, test } from 'vitest'
-import type { PooledStore } from '../../../src/backends/cas/pooled-store.ts'
-import { LazyBackend } from '../../../src/backends/shared/lazy.ts'
+import type { PooledStore } from '../../../src/store/pooled-store.ts'
+import { LazyBackend } from '../../../src/backend-kit/lazy-backend.ts'
 import type { Backend, LockRequest } from '../../../src/contract.ts'
 import { StoreFixture } from '../../harness/helpers/store-fixture.ts'
 

@@ -1,6 +1,6 @@
 /** The timeout of a request to the store, and what counts as progress. */
 import { expect, test } from 'vitest'
-import { RequestTracker } from '../../../src/backends/cas/request-tracker.ts'
+import { RequestTracker } from '../../../src/store/request-tracker.ts'
 import { sleepFor } from '../../../src/runtime/runtime.ts'
 import { StoreFixture } from '../../harness/helpers/store-fixture.ts'
 

@@ -1,9 +1,9 @@
 /** A final "no" never comes from a stale read. */
 import { EventEmitter, once } from 'node:events'
 import { expect, test } from 'vitest'
-import { connect } from '../../../src/entries/connect.ts'
+import { connect } from '../../../src/connect/connect.ts'
 import type { HeldResult } from '../../../src/contract.ts'
-import { BackendError } from '../../../src/errors.ts'
+import { BackendError } from '../../../src/errors/errors.ts'
 import { DAY_MS } from '../../../src/util/time-units.ts'
 import { bindCommands } from '../../harness/helpers/commands.ts'
 import { StoreFixture } from '../../harness/helpers/store-fixture.ts'

@@ -3,7 +3,7 @@
  * cases are in starvation-load.background.test.ts.
  */
 import { expect, test } from 'vitest'
-import { BASE_BACKOFF_CAP_MS } from '../../../src/backends/cas/starvation.ts'
+import { BASE_BACKOFF_CAP_MS } from '../../../src/store/starvation.ts'
 import { bindCommands } from '../../harness/helpers/commands.ts'
 import { trackOutcome } from '../../harness/helpers/world.ts'
 import { StoreFixture } from '../../harness/helpers/store-fixture.ts'

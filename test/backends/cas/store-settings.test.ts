@@ -1,8 +1,8 @@
 /** Clients of a store with slow polls, a clock of whole seconds, or much clock skew. */
 import { describe, expect, test } from 'vitest'
 import { sleepFor } from '../../../src/runtime/runtime.ts'
-import type { ConnectOptions, Store } from '../../../src/entries/store.ts'
-import { connect } from '../../../src/entries/store.ts'
+import type { ConnectOptions, Store } from '../../../src/entry-points/store.ts'
+import { connect } from '../../../src/entry-points/store.ts'
 import { trackOutcome } from '../../harness/helpers/world.ts'
 import type { StoreOptions } from '../../harness/helpers/store-fixture.ts'
 import { StoreFixture } from '../../harness/helpers/store-fixture.ts'

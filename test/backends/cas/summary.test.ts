@@ -1,5 +1,5 @@
 import { expect, test } from 'vitest'
-import { parseSummary } from '../../../src/backends/cas/summary.ts'
+import { parseSummary } from '../../../src/store/summary.ts'
 import { recordBackendEvents } from '../../harness/helpers/commands.ts'
 import { StoreFixture } from '../../harness/helpers/store-fixture.ts'
 

@@ -1,5 +1,5 @@
 import { expect, test } from 'vitest'
-import { CommandOrdering } from '../../../src/backends/engine/command-ordering.ts'
+import { CommandOrdering } from '../../../src/backend-kit/command-ordering.ts'
 import type { Command } from '../../../src/contract.ts'
 
 const TIMES = { ttlMs: 1000, waiterTtlMs: 1000 }

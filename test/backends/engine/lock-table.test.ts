@@ -2,12 +2,8 @@ import * as fc from 'fast-check'
 import { expect, test } from 'vitest'
 import type { LockRequest, RequestRef, WaitingResult } from '../../../src/contract.ts'
 import { TOMBSTONE_TTL_MS } from '../../../src/contract.ts'
-import type {
-  ClockReading,
-  QueueEntry,
-  TableState,
-} from '../../../src/backends/engine/lock-table.ts'
-import { LockTable } from '../../../src/backends/engine/lock-table.ts'
+import type { ClockReading, QueueEntry, TableState } from '../../../src/queue/lock-table.ts'
+import { LockTable } from '../../../src/queue/lock-table.ts'
 import { Model } from './model.ts'
 import { createRequest } from '../../harness/helpers/commands.ts'
 

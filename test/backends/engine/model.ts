@@ -1,7 +1,7 @@
 /**
  * A naive model of the lock table: a single list that is scanned for every command.
  *
- * `src/backends/engine/lock-table.ts` must return the same results. With a bug enabled, the
+ * `src/queue/lock-table.ts` must return the same results. With a bug enabled, the
  * model is one of the faulty backends that the conformance suite must detect.
  */
 import type {
@@ -14,7 +14,7 @@ import type {
   AcquireResult,
 } from '../../../src/contract.ts'
 import { CLAIM_LEASE_FACTOR, TOMBSTONE_TTL_MS } from '../../../src/contract.ts'
-import type { ClockReading } from '../../../src/backends/engine/lock-table.ts'
+import type { ClockReading } from '../../../src/queue/lock-table.ts'
 
 export interface Row extends LockRequest {
   readonly fencingToken: number

@@ -20,7 +20,7 @@ import {
 import { EtcdBackend, EtcdClient } from '../../../src/backends/etcd/index.ts'
 import type { Backend, LockRequest } from '../../../src/contract.ts'
 import { MAX_CAPACITY } from '../../../src/contract.ts'
-import { createBackendForUrl } from '../../../src/entries/connect.ts'
+import { createBackendForUrl } from '../../../src/connect/connect.ts'
 import type { Lease, Locks } from '../../../src/index.ts'
 import { realRuntime } from '../../../src/runtime/runtime.ts'
 import { readPage } from '../../../tools/docs/pages.ts'

@@ -3,7 +3,7 @@ import fs, { fstatSync, readdirSync, rmSync, statSync, truncateSync } from 'node
 import { syncBuiltinESMExports } from 'node:module'
 import { join } from 'node:path'
 import { describe, expect, onTestFinished, test, vi } from 'vitest'
-import { connect } from '../../../src/entries/connect.ts'
+import { connect } from '../../../src/connect/connect.ts'
 import { bindCommands } from '../../harness/helpers/commands.ts'
 import { DAILY } from '../../harness/helpers/jobs.ts'
 import type { TestStore } from './helpers/test-store.ts'

@@ -4,8 +4,8 @@ import { join } from 'node:path'
 import { setTimeout as sleep } from 'node:timers/promises'
 import { pathToFileURL } from 'node:url'
 import { expect, test, vi } from 'vitest'
-import type * as networkFs from '../../../src/backends/file/network-fs.ts'
-import type * as cas from '../../../src/backends/cas/index.ts'
+import type * as networkFs from '../../../src/backends/file/network-fs/store.ts'
+import type * as cas from '../../../src/store/index.ts'
 import { until } from '../../harness/clocks/host-clock.ts'
 import { createRandom } from '../../harness/random.ts'
 import { SEED } from '../../harness/helpers/settings.ts'
@@ -94,11 +94,11 @@ test('on a network drive, where each lock has a file, no increment is lost eithe
         const { NetworkFsStore } = (await context.importModule(module!)) as typeof networkFs
         const store = new NetworkFsStore(directory!, () => ({ directory: 0o700, file: 0o600 }))
         const { createBackend } = (await context.importModule(
-          module!.replace('file/network-fs', 'cas/index'),
+          module!.replace('backends/file/network-fs/store', 'store/index'),
         )) as typeof cas
         Object.assign(context, { locks: context.holdfast.connect(createBackend(store) as never) })
       },
-      [directory, pathToFileURL('src/backends/file/network-fs.ts').href],
+      [directory, pathToFileURL('src/backends/file/network-fs/store.ts').href],
     )
   const workload = startCounterWorkload(workers)
   for (let round = 0; round < 150; round += 1) {

@@ -1,7 +1,7 @@
 /** Batches on MongoDB. */
 import { MongoClient } from 'mongodb'
 import { afterAll, beforeAll, describe, expect, onTestFinished, test, vi } from 'vitest'
-import { CasBackend } from '../../../src/backends/cas/backend.ts'
+import { CasBackend } from '../../../src/store/backend.ts'
 import type { UpdateReply } from '../../../src/backends/mongodb/batch.ts'
 import { decodeUpdateReply, toUpdateStatement } from '../../../src/backends/mongodb/batch.ts'
 import { createMongoBackend } from '../../../src/backends/mongodb/index.ts'
@@ -13,7 +13,7 @@ import type { StoreUnderTest } from '../../harness/helpers/store-reference.ts'
 import { expectStoreMatchesMap } from '../../harness/helpers/store-reference.ts'
 
 // The backend is the real one. The spy only reveals its store.
-vi.mock('../../../src/backends/cas/backend.ts', { spy: true })
+vi.mock('../../../src/store/backend.ts', { spy: true })
 
 const isMissing = DatabaseServer.isMissing(MONGODB)
 let server: DatabaseServer

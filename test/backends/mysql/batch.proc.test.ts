@@ -5,7 +5,7 @@ import { connect as connectTo, createServer } from 'node:net'
 import type { Connection, ResultSetHeader, RowDataPacket } from 'mysql2/promise'
 import { createConnection } from 'mysql2/promise'
 import { afterAll, beforeAll, describe, expect, onTestFinished, test, vi } from 'vitest'
-import { CasBackend } from '../../../src/backends/cas/backend.ts'
+import { CasBackend } from '../../../src/store/backend.ts'
 import { isBatchingVersion } from '../../../src/backends/mysql/batch-support.ts'
 import { createMysqlBackend } from '../../../src/backends/mysql/index.ts'
 import {
@@ -25,7 +25,7 @@ import type { StoreUnderTest } from '../../harness/helpers/store-reference.ts'
 import { expectStoreMatchesMap } from '../../harness/helpers/store-reference.ts'
 
 // The backend is the real one. The spy only reveals its store.
-vi.mock('../../../src/backends/cas/backend.ts', { spy: true })
+vi.mock('../../../src/store/backend.ts', { spy: true })
 
 const isMissing = DatabaseServer.isMissing(MARIADB)
 const isMysql = Boolean(process.env['MYSQLD'])

@@ -23,7 +23,7 @@ import { DatabaseServer, POSTGRES } from '../../harness/servers/database.ts'
 import { freePort } from '../../harness/servers/free-port.ts'
 import { startPostgresStandby } from '../../harness/servers/replication.ts'
 import { closeAfterTest } from '../../harness/helpers/cleanup.ts'
-import { LookupTracker } from '../../../src/backends/shared/lookup-tracker.ts'
+import { LookupTracker } from '../../../src/backend-kit/connection/lookup-tracker.ts'
 
 /** `createCertificates` writes here. The second directory has a CA that has signed nothing. */
 const certificates = mkdtempSync(join(tmpdir(), 'holdfast-certificates-'))
@@ -191,7 +191,7 @@ describe.skipIf(isMissing)('a URL', () => {
         import client from '${client}'
         import { connectToFirstWritableServer } from './src/backends/postgres/connection.ts'
         import { parsePostgresUrl } from './src/backends/postgres/url.ts'
-        import { LookupTracker } from './src/backends/shared/lookup-tracker.ts'
+        import { LookupTracker } from './src/backend-kit/connection/lookup-tracker.ts'
         const place = parsePostgresUrl('${expandUrl(template)}')
         const events = { lookups: new LookupTracker(), onNotification() {}, onLost() {} }
         const load = async () => ({ ${client}: client })

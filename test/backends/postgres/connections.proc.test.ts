@@ -23,7 +23,7 @@ import {
   serverUrl,
   useServer,
 } from './helpers.ts'
-import { LookupTracker } from '../../../src/backends/shared/lookup-tracker.ts'
+import { LookupTracker } from '../../../src/backend-kit/connection/lookup-tracker.ts'
 
 const isMissing = DatabaseServer.isMissing(POSTGRES)
 const hasNoPooler = isMissing || DatabaseServer.isMissing(pgbouncer(0))

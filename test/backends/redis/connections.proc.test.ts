@@ -11,7 +11,7 @@ import { createClient as createClient5 } from 'redis5'
 import { expect, onTestFinished, test, vi } from 'vitest'
 import { adaptClient } from '../../../src/backends/redis/drivers/index.ts'
 import type { RedisLike } from '../../../src/backends/redis/index.ts'
-import { createBackendForUrl } from '../../../src/entries/connect.ts'
+import { createBackendForUrl } from '../../../src/connect/connect.ts'
 import { connect } from '../../harness/connect.ts'
 import { TcpProxy } from '../../harness/proxies/tcp-proxy.ts'
 import { closeAfterFile, closeAfterTest } from '../../harness/helpers/cleanup.ts'
@@ -19,7 +19,7 @@ import { expectSurvivesDroppedConnections } from '../../harness/helpers/idle-con
 import { IS_BEFORE_REDIS_7 } from '../../harness/servers/redis-compat.ts'
 import { startSingleNodeCluster } from '../../harness/servers/redis-groups.ts'
 import { RedisServer } from '../../harness/servers/redis.ts'
-import { LookupTracker } from '../../../src/backends/shared/lookup-tracker.ts'
+import { LookupTracker } from '../../../src/backend-kit/connection/lookup-tracker.ts'
 
 const server = closeAfterFile(await RedisServer.start())
 const proxy = closeAfterFile(await TcpProxy.start(server.port))

@@ -1,8 +1,8 @@
 /** With over 100 holders, the script uses a lower bound of their expiry instead of reading them. */
 import { Redis } from 'ioredis'
 import { expect, test } from 'vitest'
-import type { QueueCommand } from '../../../src/backends/engine/lock-table.ts'
-import { LockTable } from '../../../src/backends/engine/lock-table.ts'
+import type { QueueCommand } from '../../../src/queue/lock-table.ts'
+import { LockTable } from '../../../src/queue/lock-table.ts'
 import { adaptClient } from '../../../src/backends/redis/drivers/index.ts'
 import { RedisBackend } from '../../../src/backends/redis/index.ts'
 import type { AcquireResult, LockRequest } from '../../../src/contract.ts'

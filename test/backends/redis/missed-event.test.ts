@@ -3,7 +3,7 @@ import { expect, test } from 'vitest'
 import type { Connection } from '../../../src/backends/redis/drivers/connection.ts'
 import { KeyBuilder } from '../../../src/backends/redis/queue/keys.ts'
 import { Notifications } from '../../../src/backends/redis/queue/notifications.ts'
-import { ConnectionManager } from '../../../src/backends/shared/connection-manager.ts'
+import { ConnectionManager } from '../../../src/backend-kit/connection/connection-manager.ts'
 import { simulatedTime } from '../../../src/testing/simulated.ts'
 
 const ref = { name: 'lock:a', ownerToken: 'owner' }

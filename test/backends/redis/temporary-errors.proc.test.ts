@@ -2,7 +2,7 @@
 import { createCluster } from 'redis5'
 import { expect, test } from 'vitest'
 import { toRedisBackendError } from '../../../src/backends/redis/errors.ts'
-import { createBackendForUrl } from '../../../src/entries/connect.ts'
+import { createBackendForUrl } from '../../../src/connect/connect.ts'
 import { connect } from '../../harness/connect.ts'
 import { closeAfterFile, closeAfterTest } from '../../harness/helpers/cleanup.ts'
 import { bindCommands, createRequest } from '../../harness/helpers/commands.ts'

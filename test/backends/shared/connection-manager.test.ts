@@ -3,8 +3,8 @@ import {
   ConnectionManager,
   FIRST_HEDGE_DELAY_MS,
   SETUP_TIMEOUT_MS,
-} from '../../../src/backends/shared/connection-manager.ts'
-import { BackendError } from '../../../src/errors.ts'
+} from '../../../src/backend-kit/connection/connection-manager.ts'
+import { BackendError } from '../../../src/errors/errors.ts'
 import { simulatedTime } from '../../../src/testing/simulated.ts'
 
 const NO_REPLY = new BackendError('UNAVAILABLE', 'unresponsive')

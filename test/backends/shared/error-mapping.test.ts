@@ -1,6 +1,6 @@
 /** The advice for a TLS error follows from OpenSSL's reason, and not from a word in it. */
 import { expect, test } from 'vitest'
-import { toBackendError } from '../../../src/backends/shared/error-mapping.ts'
+import { toBackendError } from '../../../src/backend-kit/error-mapping.ts'
 
 const mapError = (message: string) =>
   toBackendError('redis', new Error(message), { rules: [], isServerReply: false })

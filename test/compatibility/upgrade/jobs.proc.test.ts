@@ -5,7 +5,7 @@ import { connect } from '../../../src/index.ts'
 import { closeAfterTest } from '../../harness/helpers/cleanup.ts'
 import { DAILY, NOON_TIME_ZONE } from '../../harness/helpers/jobs.ts'
 import { RedisServer } from '../../harness/servers/redis.ts'
-import { checkOutLastRelease, load } from './versions.ts'
+import { checkOutLastRelease, loadConnect } from './versions.ts'
 
 const DAY_MS = 86_400_000
 const PATIENCE = { timeout: 60_000 }
@@ -16,7 +16,7 @@ beforeAll(async () => void (redis = await RedisServer.start()))
 afterAll(() => redis.end())
 
 async function connectBoth(): Promise<{ old: Locks; present: Locks }> {
-  const release = (await load(lastRelease, 'entries/connect.ts')) as { connect: typeof connect }
+  const release = (await loadConnect(lastRelease)) as { connect: typeof connect }
   const options = { logger: { warn() {}, debug() {} } }
   const old = closeAfterTest(release.connect(redis.url, options))
   const present = closeAfterTest(connect(redis.url, options))

@@ -86,7 +86,7 @@ const READ_NEW_FORMAT: readonly Patch[] = [
     replace: 'if format > FORMAT + 1',
   },
   {
-    file: 'backends/cas/codec.ts',
+    file: 'store/codec.ts',
     find: 'stored.format === FORMAT_VERSION',
     replace: 'stored.format! <= FORMAT_VERSION + 1',
   },
@@ -96,7 +96,7 @@ const READ_NEW_FORMAT: readonly Patch[] = [
     replace: 'holdfast > RECORD_FORMAT_VERSION + 1',
   },
   {
-    file: 'backends/file/log.ts',
+    file: 'backends/file/segment-log.ts',
     find: 'header.format !== LOG_FORMAT_VERSION',
     replace: 'header.format > LOG_FORMAT_VERSION + 1',
   },
@@ -109,7 +109,7 @@ const WRITE_NEW_FORMAT: readonly Patch[] = [
     replace: 'local FORMAT = 1 + ',
   },
   {
-    file: 'backends/cas/codec.ts',
+    file: 'store/codec.ts',
     find: 'const FORMAT_VERSION = ',
     replace: 'const FORMAT_VERSION = 1 + ',
   },
@@ -119,7 +119,7 @@ const WRITE_NEW_FORMAT: readonly Patch[] = [
     replace: 'const RECORD_FORMAT_VERSION = 1 + ',
   },
   {
-    file: 'backends/file/log.ts',
+    file: 'backends/file/segment-log.ts',
     find: 'const LOG_FORMAT_VERSION = ',
     replace: 'const LOG_FORMAT_VERSION = 1 + ',
   },

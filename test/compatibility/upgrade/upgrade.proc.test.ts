@@ -17,7 +17,7 @@ import type { LogOp } from '../../../src/backends/file/log-line.ts'
 import type { ReplicaState } from '../../../src/backends/file/replica.ts'
 import { Replica } from '../../../src/backends/file/replica.ts'
 import type { Backend, Command } from '../../../src/contract.ts'
-import { versionError } from '../../../src/backends/shared/errors.ts'
+import { versionError } from '../../../src/backend-kit/errors.ts'
 import type { Lease, Locks } from '../../../src/index.ts'
 import type { BackendFixture } from '../../../src/testing/index.ts'
 import {
@@ -25,7 +25,7 @@ import {
   createRealTimeFixture,
 } from '../../harness/helpers/conformance/suite.ts'
 import type * as runtime from '../../../src/runtime/runtime.ts'
-import type * as connecting from '../../../src/entries/connect.ts'
+import type * as connecting from '../../../src/connect/connect.ts'
 import {
   DatabaseServer,
   MARIADB,
@@ -44,7 +44,7 @@ import { RedisServer } from '../../harness/servers/redis.ts'
 import type { Worker } from '../../harness/helpers/workers.ts'
 import { startWorker, createTempDirectory } from '../../harness/helpers/workers.ts'
 import { AFTER_NEXT, NEXT } from './next.ts'
-import { checkOutReleases, createPatchedVersion, load } from './versions.ts'
+import { checkOutReleases, createPatchedVersion, load, loadConnect } from './versions.ts'
 import { createServerClock } from '../../harness/helpers/conformance/skip-time.ts'
 
 const releases = checkOutReleases()
@@ -256,7 +256,7 @@ describe.each(servers)('%s', (name, start) => {
   test.each(PAIRS)('%s share the record of a job', async (pair, ...roots) => {
     const url = server.url()
     const versions = (await Promise.all(
-      roots.map((root) => load(root, 'entries/connect.ts')),
+      roots.map((root) => loadConnect(root)),
     )) as (typeof connecting)[]
     const clients = versions.map(({ connect }) => closeAfterTest(connect(url, { prefix: pair })))
     // The first call loads the backend, which Vitest must compile. That can outlast a request.
@@ -271,7 +271,7 @@ describe.each(servers)('%s', (name, start) => {
   describe.each(IS_LONG ? PAIRS : RELEASE_PAIRS)('%s pass the conformance suite', (_, ...roots) => {
     const createFixture = async (): Promise<BackendFixture> => {
       const versions = (await Promise.all(
-        roots.map((root) => load(root, 'entries/connect.ts')),
+        roots.map((root) => loadConnect(root)),
       )) as (typeof connecting)[]
       const url = server.url()
       return createRealTimeFixture(() =>

@@ -91,3 +91,9 @@ function createVersionFolder(): string {
 export function load(root: string, file: string): Promise<object> {
   return import(pathToFileURL(join(root, 'src', file)).href) as Promise<object>
 }
+
+/** Imports the internal `connect` of a version. `106a8da6` has it in another folder. */
+export function loadConnect(root: string): Promise<object> {
+  const folder = existsSync(join(root, 'src/connect')) ? 'connect' : 'entries'
+  return load(root, `${folder}/connect.ts`)
+}

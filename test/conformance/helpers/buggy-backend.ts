@@ -6,8 +6,8 @@ import type {
   BackendEvent,
   QueueSnapshot,
 } from '../../../src/contract.ts'
-import { BackendError } from '../../../src/errors.ts'
-import type { ClockReading } from '../../../src/backends/engine/lock-table.ts'
+import { BackendError } from '../../../src/errors/errors.ts'
+import type { ClockReading } from '../../../src/queue/lock-table.ts'
 import type { Clocks } from '../../../src/runtime/runtime.ts'
 import type { QueueBug } from '../../backends/engine/model.ts'
 import { Model } from '../../backends/engine/model.ts'

@@ -1,8 +1,8 @@
 /** The error of an expired lease says whether the process itself held up the renewals. */
 import { expect, test } from 'vitest'
 import { memoryBackend } from '../../../src/backends/memory/index.ts'
-import { connect } from '../../../src/entries/connect.ts'
-import { BackendError } from '../../../src/errors.ts'
+import { connect } from '../../../src/connect/connect.ts'
+import { BackendError } from '../../../src/errors/errors.ts'
 import { sleepFor } from '../../../src/runtime/runtime.ts'
 import { simulatedTime } from '../../../src/testing/simulated.ts'
 import { closeAfterTest } from '../../harness/helpers/cleanup.ts'

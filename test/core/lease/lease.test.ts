@@ -1,6 +1,6 @@
 import { expect, test } from 'vitest'
 import { interceptCommands } from '../../harness/helpers/commands.ts'
-import { BackendError } from '../../../src/errors.ts'
+import { BackendError } from '../../../src/errors/errors.ts'
 import type { LeaseLostError } from '../../../src/index.ts'
 import type { FaultPlan } from '../../harness/proxies/faulty-backend.ts'
 import { trackOutcome, createWorld } from '../../harness/helpers/world.ts'

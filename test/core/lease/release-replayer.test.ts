@@ -1,10 +1,10 @@
 /** A confirmed release stays released, although a failover restores an older copy of the server. */
 import { describe, expect, test } from 'vitest'
-import { LockTable } from '../../../src/backends/engine/lock-table.ts'
+import { LockTable } from '../../../src/queue/lock-table.ts'
 import { MemoryBackend } from '../../../src/backends/memory/index.ts'
-import { Listeners } from '../../../src/backends/shared/listeners.ts'
+import { Listeners } from '../../../src/backend-kit/listeners.ts'
 import type { Backend, Command, CommandResult, ReleaseCommand } from '../../../src/contract.ts'
-import { BackendError } from '../../../src/errors.ts'
+import { BackendError } from '../../../src/errors/errors.ts'
 import { simulatedTime } from '../../../src/testing/simulated.ts'
 import { connect } from '../../harness/connect.ts'
 import { DAILY } from '../../harness/helpers/jobs.ts'

@@ -1,5 +1,5 @@
 import { expect, test } from 'vitest'
-import { BackendError } from '../../../src/errors.ts'
+import { BackendError } from '../../../src/errors/errors.ts'
 import type { FaultPlan } from '../../harness/proxies/faulty-backend.ts'
 import { trackOutcome, createWorld } from '../../harness/helpers/world.ts'
 

@@ -1,6 +1,6 @@
 /** Jitter on the timeouts of a crowded queue keeps an overloaded lock working. */
 import { expect, test } from 'vitest'
-import type { LockBusyError } from '../../../src/errors.ts'
+import type { LockBusyError } from '../../../src/errors/errors.ts'
 import type { Locks } from '../../../src/locks.ts'
 import { createWorld, trackOutcome } from '../../harness/helpers/world.ts'
 import type { LockCall } from '../../harness/overload.ts'

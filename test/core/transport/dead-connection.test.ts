@@ -2,7 +2,7 @@
 import { describe, expect, test } from 'vitest'
 import { memoryBackend } from '../../../src/backends/memory/index.ts'
 import type { Backend, Command, CommandResult } from '../../../src/contract.ts'
-import { BackendError } from '../../../src/errors.ts'
+import { BackendError } from '../../../src/errors/errors.ts'
 import type { ConnectOptions, Locks } from '../../../src/index.ts'
 import { connect } from '../../../src/index.ts'
 import type { SimulatedTime } from '../../../src/testing/simulated.ts'

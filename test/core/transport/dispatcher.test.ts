@@ -2,7 +2,7 @@
 import * as fc from 'fast-check'
 import { describe, expect, test } from 'vitest'
 import type { Lease } from '../../../src/index.ts'
-import { getQueueName } from '../../../src/util/command.ts'
+import { getQueueName } from '../../../src/command.ts'
 import { collectEvents, trackOutcome } from '../../harness/helpers/world.ts'
 import { createSlowServer, countOutcomes } from '../slow-server.ts'
 

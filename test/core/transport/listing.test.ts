@@ -2,7 +2,7 @@
 import { expect, test } from 'vitest'
 import { memoryBackend } from '../../../src/backends/memory/index.ts'
 import type { Backend } from '../../../src/contract.ts'
-import { BackendError } from '../../../src/errors.ts'
+import { BackendError } from '../../../src/errors/errors.ts'
 import { connect } from '../../../src/index.ts'
 import { simulatedTime } from '../../../src/testing/simulated.ts'
 import { trackOutcome } from '../../harness/helpers/world.ts'

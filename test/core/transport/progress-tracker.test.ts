@@ -1,6 +1,6 @@
 /** Rules of progress and flow control that no other fast test depends on. */
 import { expect, test } from 'vitest'
-import { getQueueName } from '../../../src/util/command.ts'
+import { getQueueName } from '../../../src/command.ts'
 import { countOutcomes, createSlowServer } from '../slow-server.ts'
 
 test('a short wait on a hung shard reports an outage, although other shards reply', async () => {

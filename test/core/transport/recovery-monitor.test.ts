@@ -1,6 +1,6 @@
 /** A retry that is sleeping wakes when the server is back. */
 import { expect, test } from 'vitest'
-import { BackendError } from '../../../src/errors.ts'
+import { BackendError } from '../../../src/errors/errors.ts'
 import type { CallKind } from '../../harness/proxies/faulty-backend.ts'
 import { DAILY } from '../../harness/helpers/jobs.ts'
 import type { World } from '../../harness/helpers/world.ts'

@@ -1,5 +1,5 @@
 import { expect, test } from 'vitest'
-import { isConnectionDead } from '../../../src/core/transport/reset-policy.ts'
+import { isConnectionDead } from '../../../src/core/dispatch/reset-policy.ts'
 
 const at = (elapsedMs: number) => ({ elapsedMs, expectedMs: 2000 })
 

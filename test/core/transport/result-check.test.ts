@@ -1,5 +1,5 @@
 import { expect, test } from 'vitest'
-import { isValidResult } from '../../../src/core/transport/result-check.ts'
+import { isValidResult } from '../../../src/core/dispatch/result-check.ts'
 
 test('a rejection is valid only for an acquire, and with fields of the right types', () => {
   const rejection = { status: 'rejected', reason: 'busy', retryAfterMs: 10 }

@@ -1,7 +1,7 @@
 /** How long calls outlast an outage. `backends/restart.proc.test.ts` has each method on real servers. */
 import { expect, test } from 'vitest'
 import type { Backend, Command } from '../../../src/contract.ts'
-import { BackendError, StaleFencingTokenError } from '../../../src/errors.ts'
+import { BackendError, StaleFencingTokenError } from '../../../src/errors/errors.ts'
 import type { Locks } from '../../../src/index.ts'
 import { getDependencies } from '../../../src/locks.ts'
 import { createWorld } from '../../harness/helpers/world.ts'

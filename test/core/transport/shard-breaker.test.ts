@@ -1,8 +1,8 @@
 /** One shard hangs while the others reply. */
 import { describe, expect, test } from 'vitest'
 import { withoutRetries } from '../../../src/admin/admin.ts'
-import { BackendError } from '../../../src/errors.ts'
-import { getQueueName } from '../../../src/util/command.ts'
+import { BackendError } from '../../../src/errors/errors.ts'
+import { getQueueName } from '../../../src/command.ts'
 import { collectWarnings, trackOutcome } from '../../harness/helpers/world.ts'
 import type { SlowServer } from '../slow-server.ts'
 import { createSlowServer, countOutcomes } from '../slow-server.ts'

@@ -4,7 +4,7 @@
  */
 import { expect, test } from 'vitest'
 import type { Locks } from '../../../src/index.ts'
-import { getQueueName } from '../../../src/util/command.ts'
+import { getQueueName } from '../../../src/command.ts'
 import { trackOutcome } from '../../harness/helpers/world.ts'
 import { createSlowServer } from '../slow-server.ts'
 

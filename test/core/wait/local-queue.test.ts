@@ -1,7 +1,7 @@
 /** A client keeps at most 32 waiters per name on the server, and the rest in a local FIFO queue. */
 import { getEventListeners } from 'node:events'
 import { expect, test } from 'vitest'
-import { BackendError } from '../../../src/errors.ts'
+import { BackendError } from '../../../src/errors/errors.ts'
 import { interceptCommands } from '../../harness/helpers/commands.ts'
 import {
   collectEvents,

@@ -1,6 +1,6 @@
 /** `maxWaiters` refuses a call at once if too many of its client's calls wait for the name. */
 import { describe, expect, test } from 'vitest'
-import { BackendError } from '../../../src/errors.ts'
+import { BackendError } from '../../../src/errors/errors.ts'
 import type { Locks } from '../../../src/locks.ts'
 import { interceptCommands } from '../../harness/helpers/commands.ts'
 import { collectEvents, createWorld, trackOutcome } from '../../harness/helpers/world.ts'

@@ -1,8 +1,8 @@
 /** A server that starts late or is temporarily unavailable. `wait` also covers this time. */
 import { subscribe, unsubscribe } from 'node:diagnostics_channel'
 import { expect, onTestFinished, test } from 'vitest'
-import type { BackendErrorCode } from '../../../src/errors.ts'
-import { BackendError, UnavailableError } from '../../../src/errors.ts'
+import type { BackendErrorCode } from '../../../src/errors/errors.ts'
+import { BackendError, UnavailableError } from '../../../src/errors/errors.ts'
 import type { AcquireOptions, Locks } from '../../../src/index.ts'
 import type { Fault } from '../../harness/proxies/faulty-backend.ts'
 import type { ProcessOptions, World } from '../../harness/helpers/world.ts'

@@ -9,7 +9,7 @@ import { createClientForLocation } from '../../../src/backends/redis/topology/co
 import { RedisBackend } from '../../../src/backends/redis/index.ts'
 import { parseRedisUrl } from '../../../src/backends/redis/url.ts'
 import type { Backend } from '../../../src/contract.ts'
-import { createBackendForUrl } from '../../../src/entries/connect.ts'
+import { createBackendForUrl } from '../../../src/connect/connect.ts'
 import type { Runtime } from '../../../src/runtime/runtime.ts'
 import { queryMysql, queryPostgres } from '../servers/admin.ts'
 import { DatabaseServer, MARIADB, POSTGRES, withArgs } from '../servers/database.ts'

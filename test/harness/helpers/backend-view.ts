@@ -1,5 +1,5 @@
 import type { Backend, Command, BackendEvent, CommandResult } from '../../../src/contract.ts'
-import { BackendError } from '../../../src/errors.ts'
+import { BackendError } from '../../../src/errors/errors.ts'
 
 /** Wraps a shared backend. Closing the wrapper removes its listeners but leaves `shared` open. */
 export function createBackendView(shared: Backend): Backend {

@@ -1,7 +1,7 @@
 /** Corrupts replies, and runs a workload in which only results and holdfast's errors may occur. */
 import { inspect } from 'node:util'
 import { expect } from 'vitest'
-import { HoldfastError } from '../../../src/errors.ts'
+import { HoldfastError } from '../../../src/errors/errors.ts'
 import type { Locks } from '../../../src/locks.ts'
 
 export type Random = () => number

@@ -15,13 +15,9 @@ import type {
   CommandResult,
 } from '../../../src/contract.ts'
 import { MAX_CAPACITY } from '../../../src/contract.ts'
-import { getQueueName } from '../../../src/util/command.ts'
-import type {
-  ClockReading,
-  QueueEntry,
-  QueueCommand,
-} from '../../../src/backends/engine/lock-table.ts'
-import { LockTable } from '../../../src/backends/engine/lock-table.ts'
+import { getQueueName } from '../../../src/command.ts'
+import type { ClockReading, QueueEntry, QueueCommand } from '../../../src/queue/lock-table.ts'
+import { LockTable } from '../../../src/queue/lock-table.ts'
 import { listAllQueues, bindCommands } from './commands.ts'
 
 /** 1 January 2026. */

@@ -1,5 +1,5 @@
 import type { Backend } from '../../../src/contract.ts'
-import { isConnectionDead } from '../../../src/core/transport/reset-policy.ts'
+import { isConnectionDead } from '../../../src/core/dispatch/reset-policy.ts'
 
 /**
  * Does what a client does when a command has seen no progress for `idleMs`.

@@ -1,7 +1,7 @@
 'use strict'
 
 // Simulates macOS on Linux; load it with `node --require`. The process then uses only features that
-// macOS has, as listed in src/backends/shared/platform.ts.
+// macOS has, as listed in src/runtime/platform.ts.
 const childProcess = require('node:child_process')
 const { readFileSync } = require('node:fs')
 const { syncBuiltinESMExports } = require('node:module')

@@ -1,8 +1,8 @@
 /** An in-memory store for tests. It can add latency, reject writes and lose replies. */
-import type { CasBackendOptions } from '../../../src/backends/cas/backend.ts'
-import { CasBackend } from '../../../src/backends/cas/backend.ts'
-import { RequestBatcher } from '../../../src/backends/cas/batch.ts'
-import type { Store } from '../../../src/backends/cas/index.ts'
+import type { CasBackendOptions } from '../../../src/store/backend.ts'
+import { CasBackend } from '../../../src/store/backend.ts'
+import { RequestBatcher } from '../../../src/store/batch.ts'
+import type { Store } from '../../../src/store/index.ts'
 import type { Backend, LockRequest, AcquireResult } from '../../../src/contract.ts'
 import type { SimulatedRuntime } from '../../../src/testing/simulated.ts'
 import { SimulatedTime } from '../../../src/testing/simulated.ts'

@@ -1,8 +1,8 @@
 /** Compares a compare-and-swap store with a map, for writes that differ in every field. */
 import assert from 'node:assert/strict'
 import * as fc from 'fast-check'
-import type { PooledStore } from '../../../src/backends/cas/pooled-store.ts'
-import type { WriteRequest } from '../../../src/backends/cas/store.ts'
+import type { PooledStore } from '../../../src/store/pooled-store.ts'
+import type { WriteRequest } from '../../../src/store/store.ts'
 
 const HOUR_MS = 3_600_000
 

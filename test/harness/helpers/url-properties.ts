@@ -2,9 +2,9 @@
 import { inspect } from 'node:util'
 import * as fc from 'fast-check'
 import { expect, test } from 'vitest'
-import { formatUrl } from '../../../src/backends/shared/format-url.ts'
-import { MAX_URL_LENGTH, normalizeUrl } from '../../../src/backends/shared/parse-url.ts'
-import { BackendError } from '../../../src/errors.ts'
+import { formatUrl } from '../../../src/backend-kit/url/format-url.ts'
+import { MAX_URL_LENGTH, normalizeUrl } from '../../../src/backend-kit/url/parse-url.ts'
+import { BackendError } from '../../../src/errors/errors.ts'
 import { RUN_MULTIPLIER } from './settings.ts'
 
 type Parser = (url: string) => unknown

@@ -7,7 +7,7 @@
  *
  * As on a real network, a request that is in flight still arrives after its caller has timed out.
  */
-import { BackendError } from '../../../src/errors.ts'
+import { BackendError } from '../../../src/errors/errors.ts'
 import type {
   Backend,
   Command,

@@ -3,7 +3,7 @@
  * also executes the commands of the nemesis.
  */
 import { spawn } from 'node:child_process'
-import type { ConnectOptions } from '../../../src/entries/config.ts'
+import type { ConnectOptions } from '../../../src/connect/config.ts'
 import type { Lease } from '../../../src/core/lease/lease.ts'
 import { realRuntime } from '../../../src/runtime/runtime.ts'
 import { FileRecorder } from '../../harness/history/history.ts'

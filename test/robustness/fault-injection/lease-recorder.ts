@@ -6,7 +6,7 @@
  */
 import { subscribe } from 'node:diagnostics_channel'
 import type { HoldfastEvents } from '../../../src/core/lease/events.ts'
-import type { LeaseLostError } from '../../../src/errors.ts'
+import type { LeaseLostError } from '../../../src/errors/errors.ts'
 import { MAX_CAPACITY } from '../../../src/contract.ts'
 import type { DetachedLease } from '../../../src/primitives/detached-lease.ts'
 import type { Mode, EventData, Recorder } from '../../harness/history/history.ts'

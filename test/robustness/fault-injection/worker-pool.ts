@@ -5,7 +5,7 @@
 import { closeSync, existsSync, mkdtempSync, openSync, rmSync } from 'node:fs'
 import { tmpdir } from 'node:os'
 import { basename, join } from 'node:path'
-import type { ConnectOptions } from '../../../src/entries/config.ts'
+import type { ConnectOptions } from '../../../src/connect/config.ts'
 import type { Event, Fault } from '../../harness/history/history.ts'
 import { readEvents } from '../../harness/history/history.ts'
 import { eventually, hostNow, convertToHostTime } from '../../harness/clocks/host-clock.ts'

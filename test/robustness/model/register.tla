@@ -1,5 +1,5 @@
 ------------------------------ MODULE register ------------------------------
-(* The protocol of src/backends/cas: processes share one document, which they update with
+(* The protocol of src/store: processes share one document, which they update with
    compare-and-swap. A write may be delayed, and its reply may be lost. A reading of the store
    clock may be up to MaxSkew ahead, and that clock may jump forward. As in queue.tla, a lease
    expires only when both the store clock and the clock of the reader agree. Reads are

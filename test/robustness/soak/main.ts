@@ -13,7 +13,7 @@
  * Exit codes: 0 if the test passed; 1 after a leak, an unexpected error or overlapping holders; 2
  * if a server did not start; 64 for invalid arguments; 130 if interrupted.
  */
-import { parseDuration } from '../../../src/util/duration.ts'
+import { parseDuration } from '../../../src/validation/duration.ts'
 import { parseScriptArgs } from '../../harness/processes/parse-script-args.ts'
 import { formatResult } from './report.ts'
 import type { SoakResult } from './result.ts'

@@ -1,6 +1,6 @@
 /** Runs the soak test on one backend. */
 import { setTimeout as sleep } from 'node:timers/promises'
-import { getErrorMessage } from '../../../src/util/error-info.ts'
+import { getErrorMessage } from '../../../src/errors/error-info.ts'
 import { TcpProxy } from '../../harness/proxies/tcp-proxy.ts'
 import { ClientProcess } from './client-process.ts'
 import { formatGrowth, formatProgress } from './report.ts'

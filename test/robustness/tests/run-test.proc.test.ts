@@ -76,7 +76,7 @@ describe.concurrent('on the file backend', () => {
   test.for([
     [
       'a fencing token that is a plain counter, and restarts when a queue has been empty',
-      'src/backends/engine/lock-table.ts',
+      'src/queue/lock-table.ts',
       '= Math.max(this.#lastFencingToken + 1, wallMicros)',
       '= (queue.entries.at(-1)?.fencingToken ?? 0) + 1',
       'holder-frozen',
@@ -84,7 +84,7 @@ describe.concurrent('on the file backend', () => {
     ],
     [
       'an exclusive holder that leaves room for another',
-      'src/backends/engine/lock-table.ts',
+      'src/queue/lock-table.ts',
       'queue.heldWeight + next.weight > queue.capacity',
       'next.weight > queue.capacity',
       'holder-frozen',

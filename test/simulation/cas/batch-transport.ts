@@ -2,10 +2,10 @@
  * The requests of a simulated store that batches. Besides the faults of the wire, a batch of writes
  * can skip locked documents, be rolled back, or fail after some of its writes.
  */
-import type { BatchTransport } from '../../../src/backends/cas/batch.ts'
-import { withReplyTimeout } from '../../../src/backends/cas/request-tracker.ts'
-import type { Store, WriteRequest } from '../../../src/backends/cas/store.ts'
-import { BackendError } from '../../../src/errors.ts'
+import type { BatchTransport } from '../../../src/store/batch.ts'
+import { withReplyTimeout } from '../../../src/store/request-tracker.ts'
+import type { Store, WriteRequest } from '../../../src/store/store.ts'
+import { BackendError } from '../../../src/errors/errors.ts'
 import type { Runtime } from '../../../src/runtime/runtime.ts'
 import { StallAwareTimerQueue } from '../../../src/runtime/timeout-clock.ts'
 import type { Library } from '../library.ts'

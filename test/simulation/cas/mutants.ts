@@ -1,9 +1,9 @@
 /** Mutants of the CAS backend: deliberate bugs that the checkers must detect. */
 import type { Mutant } from '../mutant.ts'
 
-const file = 'backends/cas/queue-document.ts'
-const batch = 'backends/cas/batch.ts'
-const table = 'backends/engine/lock-table.ts'
+const file = 'store/queue-document.ts'
+const batch = 'store/batch.ts'
+const table = 'queue/lock-table.ts'
 
 export const casMutants: readonly Mutant[] = [
   {

@@ -5,8 +5,8 @@ import type { Mutant } from '../mutant.ts'
 const attempt = 'core/wait/acquire-attempt.ts'
 const heldLock = 'core/lease/held-lock.ts'
 const renewer = 'core/lease/lease-renewer.ts'
-const dispatcher = 'core/transport/dispatcher.ts'
-const table = 'backends/engine/lock-table.ts'
+const dispatcher = 'core/dispatch/dispatcher.ts'
+const table = 'queue/lock-table.ts'
 
 export const memoryMutants: readonly Mutant[] = [
   {

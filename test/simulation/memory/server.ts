@@ -3,8 +3,8 @@
  * its own clock, which may jump like a real server's.
  */
 import type { Backend, Command, BackendEvent } from '../../../src/contract.ts'
-import { getQueueName } from '../../../src/util/command.ts'
-import type { ClockReading } from '../../../src/backends/engine/lock-table.ts'
+import { getQueueName } from '../../../src/command.ts'
+import type { ClockReading } from '../../../src/queue/lock-table.ts'
 import type { SimulatedRuntime } from '../../../src/testing/simulated.ts'
 import type { Recorder } from '../../harness/history/history.ts'
 import { executeSingle, listAllQueues } from '../../harness/helpers/commands.ts'

@@ -16,7 +16,7 @@ import { Scan } from './scan.ts'
 /** Calls `work` with sources in which each new client runs `code`. */
 function withBug<T>(code: string, work: (sourceDir: string) => Promise<T>): Promise<T> {
   const find = 'return connectWith(ALL_BACKENDS, args, limits)'
-  const patches = [{ file: 'entries/connect.ts', find, replace: `${code}; ${find}` }]
+  const patches = [{ file: 'connect/connect.ts', find, replace: `${code}; ${find}` }]
   return withMutatedSources({ name: 'bug', patches }, SOURCE_DIR, work)
 }
 
@@ -103,7 +103,7 @@ test('a replay catches a mutant that only causes an unhandled rejection', async 
   const file = join(folder, 'mutants.mjs')
   const find = 'return connectWith(ALL_BACKENDS, args, limits)'
   const patches = [
-    { file: 'entries/connect.ts', find, replace: `void Promise.reject('stray'); ${find}` },
+    { file: 'connect/connect.ts', find, replace: `void Promise.reject('stray'); ${find}` },
   ]
   writeFileSync(file, `export default ${JSON.stringify([{ name: 'rejects', patches }])}`)
   const args = '--seeds 3..4 --mutant rejects --mutant-file'.split(' ')
@@ -119,7 +119,7 @@ test.skipIf(process.platform === 'win32')(
     onTestFinished(() => rmSync(folder, { recursive: true }))
     const [mutantFile, pidFile] = [join(folder, 'mutants.mjs'), join(folder, 'pid')]
     const patch = {
-      file: 'entries/connect.ts',
+      file: 'connect/connect.ts',
       find: 'return connectWith(ALL_BACKENDS, args, limits)',
       replace: `process.getBuiltinModule('fs').writeFileSync('${pidFile}', String(process.pid)); for (;;) {}`,
     }

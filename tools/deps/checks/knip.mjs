@@ -13,7 +13,7 @@ export default {
   workspaces: {
     '.': {
       entry: [
-        'src/{index,entries/{redis,etcd,postgres,mysql,mongodb,file,store},fencing/index,testing/index,{backends,stores}/*/index,telemetry/{otel,prometheus}}.ts',
+        'src/{index,entry-points/{redis,etcd,postgres,mysql,mongodb,file,store,kubernetes},fencing/index,testing/index,backends/*/index,telemetry/{otel,prometheus}}.ts',
         'bin/*.cjs',
         'bench/*.ts',
         'bench/faults/worker.ts',

@@ -6,19 +6,19 @@
  * decides.
  */
 import type { ConnectionActivity } from '../../../contract.ts'
-import { BackendError } from '../../../errors.ts'
-import { connectToFirst } from '../../shared/connect-to-first.ts'
-import { connectToHost } from '../../shared/connect-to-host.ts'
-import { closedError } from '../../shared/errors.ts'
-import { isPermanentConnectionError } from '../../shared/error-mapping.ts'
-import { ConnectionManager } from '../../shared/connection-manager.ts'
-import type { LookupTracker } from '../../shared/lookup-tracker.ts'
-import { getErrorMessage } from '../../../util/error-info.ts'
+import { BackendError } from '../../../errors/errors.ts'
+import { connectToFirst } from '../../../backend-kit/connection/connect-to-first.ts'
+import { connectToHost } from '../../../backend-kit/connection/connect-to-host.ts'
+import { closedError } from '../../../backend-kit/errors.ts'
+import { isPermanentConnectionError } from '../../../backend-kit/error-mapping.ts'
+import { ConnectionManager } from '../../../backend-kit/connection/connection-manager.ts'
+import type { LookupTracker } from '../../../backend-kit/connection/lookup-tracker.ts'
+import { getErrorMessage } from '../../../errors/error-info.ts'
 import type { HostResolver } from '../../../runtime/dns.ts'
 import { resolveHost } from '../../../runtime/dns.ts'
 import type { Runtime } from '../../../runtime/runtime.ts'
 import { realRuntime, sleepFor } from '../../../runtime/runtime.ts'
-import type { Log } from '../../../util/log.ts'
+import type { Log } from '../../../log/log.ts'
 import { assertOneCluster, readRaftTerm } from './cluster-id.ts'
 import type {
   Connection,

@@ -14,7 +14,7 @@ import { connect, constants } from 'node:http2'
 // Unlike `decodeURIComponent`, it accepts invalid escapes, as the gRPC specification requires.
 import { unescape } from 'node:querystring'
 import { createFixedLookup } from '../../../runtime/dns.ts'
-import { SERVER_SOCKET_OPTIONS } from '../../shared/connection-manager.ts'
+import { SERVER_SOCKET_OPTIONS } from '../../../backend-kit/connection/connection-manager.ts'
 import { EtcdError, GRPC_STATUS, grpcStatusToError } from './errors.ts'
 import type { Method, RpcRequest, RpcResponse } from './rpc.ts'
 import { FRAME_HEADER_BYTES, decodeResponse, encodeFrame, createHeaders } from './rpc.ts'

@@ -1,6 +1,6 @@
 /** One host and port of an etcd URL. Its name may resolve to several members. */
 import type { HostResolver } from '../../../runtime/dns.ts'
-import type { LookupTracker } from '../../shared/lookup-tracker.ts'
+import type { LookupTracker } from '../../../backend-kit/connection/lookup-tracker.ts'
 
 export class Endpoint {
   /** `http://host:port` or `https://host:port`. */

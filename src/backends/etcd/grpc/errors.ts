@@ -1,9 +1,9 @@
 /** etcd's gRPC errors, and their mapping to `BackendError`. */
-import { BackendError } from '../../../errors.ts'
-import type { ErrorRule } from '../../shared/error-mapping.ts'
-import { toBackendError } from '../../shared/error-mapping.ts'
-import type { ConnectionProblem } from '../../shared/errors.ts'
-import { ConnectionError } from '../../shared/errors.ts'
+import { BackendError } from '../../../errors/errors.ts'
+import type { ErrorRule } from '../../../backend-kit/error-mapping.ts'
+import { toBackendError } from '../../../backend-kit/error-mapping.ts'
+import type { ConnectionProblem } from '../../../backend-kit/errors.ts'
+import { ConnectionError } from '../../../backend-kit/errors.ts'
 import { resolveKeySpace } from '../key-space.ts'
 
 /** https://grpc.io/docs/guides/status-codes/ */

@@ -12,7 +12,7 @@
  */
 import type { BackendEvent } from '../../../contract.ts'
 import type { Runtime, Timer } from '../../../runtime/runtime.ts'
-import { Listeners } from '../../shared/listeners.ts'
+import { Listeners } from '../../../backend-kit/listeners.ts'
 import type { EtcdClient } from '../grpc/client.ts'
 import type { QueueSource } from './key-watch.ts'
 import { KeyWatch } from './key-watch.ts'

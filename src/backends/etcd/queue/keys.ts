@@ -5,7 +5,7 @@
  */
 import type { LockRequest } from '../../../contract.ts'
 import { MAX_CAPACITY } from '../../../contract.ts'
-import { BackendError } from '../../../errors.ts'
+import { BackendError } from '../../../errors/errors.ts'
 import { escapeControlChars } from '../../../util/format.ts'
 import type { KeyRange } from '../grpc/rpc.ts'
 import type { KeyPrefixes, KeySpace } from '../key-space.ts'

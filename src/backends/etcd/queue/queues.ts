@@ -5,7 +5,7 @@
  */
 import type { RequestSnapshot, NotFoundResult, QueueSnapshot } from '../../../contract.ts'
 import { MAX_CAPACITY, TOMBSTONE_TTL_MS } from '../../../contract.ts'
-import { BackendError } from '../../../errors.ts'
+import { BackendError } from '../../../errors/errors.ts'
 import { nextTick } from '../../../runtime/next-tick.ts'
 import { MAX_LABEL_LENGTH, escapeControlChars } from '../../../util/format.ts'
 import type { EtcdClient } from '../grpc/client.ts'

@@ -2,7 +2,7 @@
 import { createHash } from 'node:crypto'
 import { MAX_CAPACITY } from '../../../contract.ts'
 import { MAX_LABEL_LENGTH } from '../../../util/format.ts'
-import { versionError } from '../../shared/errors.ts'
+import { versionError } from '../../../backend-kit/errors.ts'
 import { toFencingToken } from '../key-space.ts'
 import { isRequestKey } from './keys.ts'
 import type { KeyRange, Message } from '../grpc/rpc.ts'

@@ -1,5 +1,5 @@
 /** Detects servers and proxies that speak the Redis protocol but lack something that locks need. */
-import { BackendError } from '../../../errors.ts'
+import { BackendError } from '../../../errors/errors.ts'
 
 /** Returns why locks are unsafe on the server that produced this `INFO` output, if they are. */
 export function getUnsafeServerReason(info: string): string | undefined {

@@ -6,11 +6,11 @@ import {
   diagnoseLatency,
   namespaceDiagnostic,
   okDiagnostic,
-} from '../../shared/diagnostics.ts'
-import { diagnoseWithTrialLock } from '../../shared/trial-lock.ts'
+} from '../../../backend-kit/diagnostics.ts'
+import { diagnoseWithTrialLock } from '../../../backend-kit/trial-lock.ts'
 import { realRuntime } from '../../../runtime/runtime.ts'
-import { getErrorMessage } from '../../../util/error-info.ts'
-import type { ConnectionManager } from '../../shared/connection-manager.ts'
+import { getErrorMessage } from '../../../errors/error-info.ts'
+import type { ConnectionManager } from '../../../backend-kit/connection/connection-manager.ts'
 import { getUnsafeServerReason } from './compatibility.ts'
 import { checkEviction } from './eviction.ts'
 import { checkHiddenRestarts } from './hidden-restarts.ts'

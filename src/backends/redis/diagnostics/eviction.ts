@@ -1,8 +1,12 @@
 /** Refuses new locks on a server that can evict held ones. */
 import type { Diagnostic } from '../../../contract.ts'
-import { BackendError } from '../../../errors.ts'
-import type { ConnectionManager } from '../../shared/connection-manager.ts'
-import { errorDiagnostic, okDiagnostic, warningDiagnostic } from '../../shared/diagnostics.ts'
+import { BackendError } from '../../../errors/errors.ts'
+import type { ConnectionManager } from '../../../backend-kit/connection/connection-manager.ts'
+import {
+  errorDiagnostic,
+  okDiagnostic,
+  warningDiagnostic,
+} from '../../../backend-kit/diagnostics.ts'
 import type { Connection } from '../drivers/connection.ts'
 import { toRedisBackendError } from '../errors.ts'
 import type { ServerInfo } from '../topology/server-info.ts'

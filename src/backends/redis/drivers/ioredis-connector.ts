@@ -2,8 +2,8 @@
 import type { LookupFunction, Socket } from 'node:net'
 import { connect } from 'node:net'
 import { connect as connectTls } from 'node:tls'
-import { catchParserErrors } from '../../shared/catch-parser-errors.ts'
-import { SERVER_SOCKET_OPTIONS } from '../../shared/connection-manager.ts'
+import { catchParserErrors } from '../../../backend-kit/connection/catch-parser-errors.ts'
+import { SERVER_SOCKET_OPTIONS } from '../../../backend-kit/connection/connection-manager.ts'
 import { realRuntime } from '../../../runtime/runtime.ts'
 import { getServerNameOption } from './options.ts'
 

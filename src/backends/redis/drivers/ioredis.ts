@@ -1,13 +1,16 @@
 /** The adapter for ioredis. With its connector, it is the only code that knows that driver. */
 import type { Cluster, Redis } from 'ioredis'
-import { BackendError } from '../../../errors.ts'
+import { BackendError } from '../../../errors/errors.ts'
 import { nextTick } from '../../../runtime/next-tick.ts'
 import { realRuntime } from '../../../runtime/runtime.ts'
-import { getErrorMessage } from '../../../util/error-info.ts'
-import type { HostOptions } from '../../shared/connect-to-host.ts'
-import { openFirstAddress } from '../../shared/connect-to-host.ts'
-import { SETUP_TIMEOUT_MS, TCP_KEEP_ALIVE_MS } from '../../shared/connection-manager.ts'
-import type { Address } from '../../shared/parse-url.ts'
+import { getErrorMessage } from '../../../errors/error-info.ts'
+import type { HostOptions } from '../../../backend-kit/connection/connect-to-host.ts'
+import { openFirstAddress } from '../../../backend-kit/connection/connect-to-host.ts'
+import {
+  SETUP_TIMEOUT_MS,
+  TCP_KEEP_ALIVE_MS,
+} from '../../../backend-kit/connection/connection-manager.ts'
+import type { Address } from '../../../backend-kit/url/parse-url.ts'
 import {
   createUnreachableNodeError,
   createUnreadableClientError,

@@ -1,13 +1,16 @@
 /** The adapter for node-redis. It is the only code that knows that driver. */
 import { setMaxListeners } from 'node:events'
 import type * as nodeRedis from 'redis'
-import { BackendError } from '../../../errors.ts'
+import { BackendError } from '../../../errors/errors.ts'
 import { realRuntime } from '../../../runtime/runtime.ts'
-import { connectToFirst } from '../../shared/connect-to-first.ts'
-import type { HostOptions } from '../../shared/connect-to-host.ts'
-import { openFirstAddress } from '../../shared/connect-to-host.ts'
-import { SERVER_SOCKET_OPTIONS, SETUP_TIMEOUT_MS } from '../../shared/connection-manager.ts'
-import type { Address } from '../../shared/parse-url.ts'
+import { connectToFirst } from '../../../backend-kit/connection/connect-to-first.ts'
+import type { HostOptions } from '../../../backend-kit/connection/connect-to-host.ts'
+import { openFirstAddress } from '../../../backend-kit/connection/connect-to-host.ts'
+import {
+  SERVER_SOCKET_OPTIONS,
+  SETUP_TIMEOUT_MS,
+} from '../../../backend-kit/connection/connection-manager.ts'
+import type { Address } from '../../../backend-kit/url/parse-url.ts'
 import {
   createUnreachableNodeError,
   createUnreadableClientError,

@@ -3,11 +3,11 @@
  * own for its requests, and the common channel of announcements if it has watchers.
  */
 import type { BackendEvent, NewServerEvent, Command, RequestRef } from '../../../contract.ts'
-import { BackendError } from '../../../errors.ts'
-import { closedError } from '../../shared/errors.ts'
-import type { ConnectionManager } from '../../shared/connection-manager.ts'
-import { Listeners } from '../../shared/listeners.ts'
-import { Watchers } from '../../shared/watchers.ts'
+import { BackendError } from '../../../errors/errors.ts'
+import { closedError } from '../../../backend-kit/errors.ts'
+import type { ConnectionManager } from '../../../backend-kit/connection/connection-manager.ts'
+import { Listeners } from '../../../backend-kit/listeners.ts'
+import { Watchers } from '../../../backend-kit/watchers.ts'
 import type { Runtime, Timer } from '../../../runtime/runtime.ts'
 import type { Connection } from '../drivers/connection.ts'
 import type { KeyBuilder } from './keys.ts'

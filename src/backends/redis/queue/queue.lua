@@ -1,5 +1,5 @@
 -- Executes a batch of commands on the FIFO queue of one lock, atomically. `contract.ts` defines the
--- commands, and `engine/lock-table.ts` is the reference implementation that explains the rules.
+-- commands, and `queue/lock-table.ts` is the reference implementation that explains the rules.
 --
 -- KEYS (built by `keys.ts`; they share one hash tag):
 --   1  head        string      The state of the queue, and its request if there is only one. An
@@ -13,7 +13,7 @@
 --   2..  Two strings for each command: its owner token (empty if it has none), and its op and
 --        arguments, one on each line.
 --
--- Returns one reply per command (decoded by `engine/reply-decoder.ts`). For a single command, a
+-- Returns one reply per command (decoded by `backend-kit/reply-decoder.ts`). For a single command, a
 -- fast path may return a bare integer instead: the fencing token of a lease with the requested TTL,
 -- or the 1 of a release.
 --

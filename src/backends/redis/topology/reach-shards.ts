@@ -1,4 +1,4 @@
-import { BackendError } from '../../../errors.ts'
+import { BackendError } from '../../../errors/errors.ts'
 import type { Connection, Script } from '../drivers/connection.ts'
 import { getHashSlot, SLOT_COUNT } from '../queue/keys.ts'
 

@@ -13,9 +13,9 @@
  * because WAIT also follows the NOSCRIPT error.
  */
 import type { PendingOperation } from '../../../contract.ts'
-import { BackendError } from '../../../errors.ts'
+import { BackendError } from '../../../errors/errors.ts'
 import type { Clocks } from '../../../runtime/runtime.ts'
-import type { ConnectionManager } from '../../shared/connection-manager.ts'
+import type { ConnectionManager } from '../../../backend-kit/connection/connection-manager.ts'
 import type { Connection, Script } from '../drivers/connection.ts'
 import { addProxyAdvice, toRedisBackendError } from '../errors.ts'
 import type { ScriptSender } from '../queue/batch.ts'

@@ -1,5 +1,5 @@
 /** Transactions of a client that the application has adapted. */
-import { ArgumentTypeError } from '../../../errors.ts'
+import { ArgumentTypeError } from '../../../errors/errors.ts'
 import type { SqlRows } from '../../sql.ts'
 import type { ServerDialect } from '../dialects.ts'
 import type { Adapter, OpenTransaction } from './adapter.ts'

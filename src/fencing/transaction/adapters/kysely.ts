@@ -1,5 +1,5 @@
 /** Transactions of Kysely on a pool of `pg` or `mysql2`. */
-import { ArgumentTypeError } from '../../../errors.ts'
+import { ArgumentTypeError } from '../../../errors/errors.ts'
 import { describeValue } from '../../../util/format.ts'
 import type { SqlRows } from '../../sql.ts'
 import type { ServerDialect } from '../dialects.ts'

@@ -1,0 +1,5 @@
+import { BackendError } from '../../entry-points/store.ts'
+
+export function configError(message: string, cause?: unknown): BackendError {
+  return new BackendError('INVALID_CONFIG', `kubernetes: ${message}`, { cause })
+}

@@ -1,0 +1,93 @@
+/** The target of `connect`, and the address and the credentials that it supplies for a request. */
+import type { RequestOptions } from 'node:https'
+import { BackendError } from '../../entry-points/store.ts'
+import { configError } from './config-error.ts'
+import type { KubeConfigLike } from './load-config.ts'
+import { loadConfig } from './load-config.ts'
+
+/** The name of a namespace is a DNS label (RFC 1123). */
+const URL_PATTERN = /^kubernetes:(?:\/\/([a-z\d](?:[a-z\d-]{0,61}[a-z\d])?)?\/?)?$/
+
+export interface KubernetesTarget {
+  /** Defaults to the user's kubeconfig, or else the configuration of the pod. */
+  readonly config?: KubeConfigLike
+  /** Defaults to the namespace of the current context. */
+  readonly namespace?: string | undefined
+}
+
+export function isKubeConfig(client: object): client is KubeConfigLike {
+  return typeof (client as Partial<KubeConfigLike>).applyToHTTPSOptions === 'function'
+}
+
+/** Parses `kubernetes://` or `kubernetes://NAMESPACE`. An error omits the URL's possible secrets. */
+export function parseKubernetesUrl(url: string): KubernetesTarget {
+  const match = URL_PATTERN.exec(url)
+  if (match) return { namespace: match[1] }
+  const hint = 'The server and the credentials come from the pod, or from KUBECONFIG'
+  throw configError(`the URL is invalid; write kubernetes:// or kubernetes://NAMESPACE. ${hint}`)
+}
+
+/** Where the locks are, and the TLS settings and credentials for one request. */
+interface Access {
+  readonly server: string
+  readonly context: string
+  readonly namespace: string
+  /** If `false`, the request needs the agent in `options`, as for a proxy. */
+  readonly isDirectTls: boolean
+  readonly options: RequestOptions
+}
+
+/** Loads the configuration at the first use, and keeps to its cluster and namespace from then on. */
+export class Credentials {
+  readonly #target: KubernetesTarget
+  #loaded: KubeConfigLike | undefined
+  #first: Access | undefined
+  /** Shared by concurrent requests, each of which would otherwise run the credential plugin. */
+  #pending: Promise<Access> | undefined
+
+  constructor(target: KubernetesTarget) {
+    this.#target = target
+  }
+
+  get(): Promise<Access> {
+    return (this.#pending ??= this.#resolve().finally(() => this.abandonPending()))
+  }
+
+  /** Makes later requests start anew, instead of waiting for a credential plugin that hangs. */
+  abandonPending(): void {
+    this.#pending = undefined
+  }
+
+  /** Loads the configuration again, because it caches a token that the server has rejected. */
+  invalidate(): void {
+    this.#loaded = undefined
+  }
+
+  async #resolve(): Promise<Access> {
+    const config = this.#target.config ?? (this.#loaded ??= await loadConfig(this.#first?.context))
+    const context = config.getCurrentContext()
+    const cluster = config.getCurrentCluster()
+    if (!cluster) throw configError('the kubeconfig has no current cluster; select a context')
+    // Messages quote the address, so it must not have a login. The kubeconfig's user supplies that.
+    const server = cluster.server.replaceAll(/(?<=\/\/)[^/]*@|\/$/g, '')
+    // Locks in another cluster would not exclude the other clients.
+    if (this.#first && this.#first.server !== server)
+      throw configError(`the kubeconfig no longer selects ${this.#first.server}; select it again`)
+    const options = {}
+    await config.applyToHTTPSOptions(options).catch((error: unknown) => {
+      // A file or a credential plugin that has worked before is likely to recover.
+      throw new BackendError(this.#first ? 'UNAVAILABLE' : 'INVALID_CONFIG', explainFailure(error))
+    })
+    const namespace = this.#target.namespace ?? config.getContextObject(context)?.namespace?.trim()
+    const isDirectTls = server.startsWith('https:') && !cluster.proxyUrl
+    this.#first ??= { server, context, namespace: namespace || 'default', isDirectTls, options }
+    return { ...this.#first, options }
+  }
+}
+
+function explainFailure(error: unknown): string {
+  if (error instanceof BackendError) return error.message
+  // A SyntaxError quotes a plugin's output, and a `cause` would show the plugin's arguments.
+  const reason = error instanceof SyntaxError ? 'its plugin must print JSON' : String(error)
+  return `kubernetes: the kubeconfig is unusable: ${reason}`
+}

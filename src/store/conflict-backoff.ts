@@ -1,0 +1,89 @@
+import type { Command } from '../contract.ts'
+import type { Runtime } from '../runtime/runtime.ts'
+import { findPolledWaiter } from './commands.ts'
+import type { DocumentCache } from './document-cache.ts'
+import type { StarvationGuard } from './starvation.ts'
+import { BASE_BACKOFF_CAP_MS } from './starvation.ts'
+import type { WaiterMonitor } from './waiter-monitor.ts'
+import { DELAY_PER_WAITER_MS } from './waiter-monitor.ts'
+
+/** The upper limit of every backoff. */
+const MAX_BACKOFF_MS = 1000
+/** Urgent commands are repeated without a backoff after up to this many consecutive conflicts. */
+const MAX_IMMEDIATE_RETRIES = 2
+
+export interface ConflictBackoffOptions {
+  readonly runtime: Runtime
+  readonly cache: DocumentCache
+  readonly waiters: WaiterMonitor
+  readonly starvation: StarvationGuard
+}
+
+/** Delays the repetition of a round, so that other clients can write the lock's document. */
+export class ConflictBackoff {
+  readonly #options: ConflictBackoffOptions
+  #conflictCount = 0
+  /** Whether the last round left the document to a starving client, instead of writing it. */
+  #isDeferring = false
+  #endWait: (() => void) | undefined
+
+  constructor(options: ConflictBackoffOptions) {
+    this.#options = options
+  }
+
+  /** The number of consecutive write conflicts. */
+  get conflictCount(): number {
+    return this.#conflictCount
+  }
+
+  /** Whether `wait` must precede the next round. */
+  get isDue(): boolean {
+    return this.#conflictCount > 0 || this.#isDeferring
+  }
+
+  recordConflict(): void {
+    this.#conflictCount += 1
+  }
+
+  recordDeferral(): void {
+    this.#isDeferring = true
+  }
+
+  reset(): void {
+    this.#conflictCount = 0
+  }
+
+  /** Cuts the current wait short. */
+  interrupt(): void {
+    this.#endWait?.()
+  }
+
+  /**
+   * Waits before a round with these commands. After a conflict, urgent commands such as claims and
+   * releases wait less, which gives them priority.
+   */
+  async wait(commands: readonly Command[]): Promise<void> {
+    const { runtime, cache, waiters, starvation } = this.#options
+    const others = commands.filter(({ op }) => op !== 'acquire')
+    const isUrgent = others.some((command) => !findPolledWaiter(command, cache.table))
+    if (isUrgent && !this.#isDeferring && this.#conflictCount <= MAX_IMMEDIATE_RETRIES) return
+    // Exponential backoff with full jitter, which adapts the write rate to what the store can
+    // accept. A longer queue allows a longer backoff, because a new waiter has to wait anyway.
+    const { roundTripMs, storeTimeMs, isSoleWriter } = cache.lastRead
+    const isStarving = starvation.isStarving(this.#conflictCount, storeTimeMs)
+    const canWait = commands.every(
+      (command) => command.op === 'acquire' && command.request.blocking,
+    )
+    const aheadCount = canWait && !isStarving ? waiters.waitersAheadCount : 0
+    const capMs = Math.min(BASE_BACKOFF_CAP_MS + DELAY_PER_WAITER_MS * aheadCount, MAX_BACKOFF_MS)
+    // Urgent commands need only jitter, because clients that retry in lockstep halve the write rate.
+    // But conflicts without another writer suggest stale reads, as from a lagging replica.
+    const multiplier = isUrgent && !isSoleWriter ? 1 : 2
+    const limitMs = this.#isDeferring ? capMs : roundTripMs * multiplier ** this.#conflictCount
+    this.#isDeferring = false
+    const backoffMs = runtime.random() * Math.min(capMs, limitMs)
+    const timer = runtime.after(backoffMs, () => this.interrupt(), true)
+    await new Promise<void>((resolve) => (this.#endWait = resolve))
+    timer.cancel()
+  }
+}

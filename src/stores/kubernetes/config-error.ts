@@ -1,5 +1,0 @@
-import { BackendError } from '../../entries/store.ts'
-
-export function configError(message: string, cause?: unknown): BackendError {
-  return new BackendError('INVALID_CONFIG', `kubernetes: ${message}`, { cause })
-}
