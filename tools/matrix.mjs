@@ -66,16 +66,16 @@ const PROCESS_TESTS = [
     (name) => `test/compatibility/${name}`,
   ),
   'test/core',
-  'test/entries',
+  'test/connect',
   'test/jobs/signals',
-  'test/util',
+  ...['errors', 'log', 'util', 'validation'].map((name) => `test/${name}`),
 ]
 
 /** The tests that compare thousands of random cases with a rule, or with another implementation. */
 const RANDOM_TESTS = [
   'test/cli/secrets',
   'test/runtime/lease-clock',
-  'test/util/duration',
+  'test/validation/duration',
   'test/backends/etcd/grpc/rpc',
   'test/backends/file/differential',
   'test/fencing/mariadb',
@@ -83,8 +83,9 @@ const RANDOM_TESTS = [
   'test/fencing/redis',
   'test/fencing/sql',
   'test/backends/postgres/function',
-  'test/backends/engine',
-  ...['cas', 'mysql', 'mongodb'].map((name) => `test/backends/${name}/batch`),
+  'test/queue',
+  ...['store', 'backends/mysql', 'backends/mongodb'].map((name) => `test/${name}/batch`),
+  'test/backend-kit/command-ordering',
   'test/backends/etcd/notifications/queue-cache',
   'test/backends/etcd/condition',
   'test/jobs/log',

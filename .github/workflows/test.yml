@@ -48,7 +48,7 @@ jobs:
       matrix:
         include:
           - os: macos-latest
-            tests: test/backends/file test/conformance/file.test.ts test/recipes/one-machine.proc.test.ts
+            tests: test/backends/file test/conformance/file.test.ts test/docs/recipes/one-machine.proc.test.ts
           - os: windows-latest
             tests: test/compatibility/windows.proc.test.ts test/conformance/file.test.ts
     runs-on: ${{ matrix.os }}

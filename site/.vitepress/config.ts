@@ -101,7 +101,7 @@ export default defineConfig({
   ],
   base: './',
   srcDir: '..',
-  srcExclude: ['test/advice/**'],
+  srcExclude: ['test/docs/advice/**'],
   // Otherwise VitePress loads every config.ts below `srcDir`, including that of the library.
   additionalConfig: {},
   outDir: 'dist',

@@ -3,7 +3,7 @@ import type { Backend } from '../contract.ts'
 import { ArgumentTypeError } from '../errors/errors.ts'
 import type { Log } from '../log/log.ts'
 
-/** The supported servers. `test/backends/connection-setup.proc.test.ts` covers each of them. */
+/** The supported servers. `test/backends/all/connection-setup.proc.test.ts` covers each of them. */
 export type ServerKind = 'redis' | 'etcd' | 'mysql' | 'mongodb' | 'postgres'
 
 /** The backends that have an entry point, such as `holdfast/redis`. */

@@ -1,5 +1,5 @@
 import { expect, test } from 'vitest'
-import type { QueueBug } from '../backends/engine/model.ts'
+import type { QueueBug } from '../queue/model.ts'
 import { conformance, simulatedTime } from '../../src/testing/index.ts'
 import type { BackendBug } from './helpers/buggy-backend.ts'
 import { createBuggyBackendFactory } from './helpers/buggy-backend.ts'

@@ -255,7 +255,7 @@ describe('the documents', () => {
   })
 
   test('have only blocks that a test runs', () => {
-    // Blocks for several machines, and those in JavaScript, have a test each in test/recipes, which
+    // Blocks for several machines, and those in JavaScript, have a test each in test/docs/recipes, which
     // counts them. test/telemetry/alerts.proc.test.ts runs the block in YAML.
     const singleHostBlocks = pages.flatMap(readCodeBlocks).filter(({ isMultiHost }) => !isMultiHost)
     const languages = new Set(singleHostBlocks.map(({ language }) => language))

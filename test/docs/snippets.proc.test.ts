@@ -60,7 +60,7 @@ const getBlocks = (language: string): CodeBlock[] =>
 const twoTerminalBlocks = blocks.filter(
   ({ page, code }) => page === 'docs/getting-started.md' && /working|^node work|^npx/.test(code),
 )
-/** Snippets that run by themselves. Recipes for several machines run in test/recipes. */
+/** Snippets that run by themselves. Recipes for several machines run in test/docs/recipes. */
 const getRunnableBlocks = (language: string): CodeBlock[] =>
   getBlocks(language).filter((block) => !block.isMultiHost && !twoTerminalBlocks.includes(block))
 const jsBlocks = getRunnableBlocks('js').filter(({ page }) => !RECIPE_PAGES.includes(page))
@@ -249,7 +249,7 @@ test('the two terminals of the first steps: the second says who holds, and goes 
   const env = {
     HOLDFAST_URL: undefined,
     HOSTNAME: 'laptop',
-    NODE_OPTIONS: `--require=${resolve('test/recipes/helpers/simulate-host.cjs')}`,
+    NODE_OPTIONS: `--require=${resolve('test/docs/recipes/helpers/simulate-host.cjs')}`,
   }
   const locks = closeAfterTest(connect(`file:${join(cwd, '.local/state/holdfast')}`))
   writeFileSync(join(cwd, 'work.mjs'), work!.code)

@@ -7,7 +7,7 @@ export interface CodeBlock {
   /** The line number of its first line of code. */
   readonly line: number
   readonly language: string
-  /** Whether the block is tagged `hosts`: a multi-machine recipe that test/recipes runs. */
+  /** Whether the block is tagged `hosts`: a multi-machine recipe that test/docs/recipes runs. */
   readonly isMultiHost: boolean
   readonly code: string
 }
@@ -37,7 +37,7 @@ export const pages: readonly string[] = [
   ),
 ].sort()
 
-/** The pages whose programs in JavaScript run in test/recipes. */
+/** The pages whose programs in JavaScript run in test/docs/recipes. */
 export const RECIPE_PAGES: readonly string[] = pages.filter((path) =>
   path.startsWith('docs/recipes/'),
 )
@@ -60,7 +60,7 @@ export function readCodeBlocks(page: string): CodeBlock[] {
     const [language = '', tag] = info.split(' ')
     const end = lines.indexOf('```', index + 1)
     if (end === -1) throw new Error(`${page}:${index + 1}: the block has no end`)
-    // An excerpt cannot run by itself, and a Worker needs workerd. test/examples checks both.
+    // An excerpt cannot run by itself, and a Worker needs workerd. test/docs/examples checks both.
     if (tag !== 'excerpt' && tag !== 'worker')
       blocks.push({
         page,

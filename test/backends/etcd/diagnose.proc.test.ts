@@ -6,7 +6,7 @@ import { EtcdError, GRPC_STATUS } from '../../../src/backends/etcd/grpc/errors.t
 import { EtcdBackend, EtcdClient } from '../../../src/backends/etcd/index.ts'
 import { connect as connectBackend } from '../../harness/connect.ts'
 import { Etcd, LONG_TIMEOUT, connectWithLongTimeout } from '../../harness/servers/etcd.ts'
-import { expectLock, extract, getCommands, runEtcdctlCommand } from '../../advice/helpers.ts'
+import { expectLock, extract, getCommands, runEtcdctlCommand } from '../../docs/advice/helpers.ts'
 import { closeAfterTest } from '../../harness/helpers/cleanup.ts'
 
 async function diagnose(url: string, check: string) {

@@ -3,7 +3,7 @@ import { expect, test } from 'vitest'
 import { Etcd, connectWithLongTimeout } from '../../harness/servers/etcd.ts'
 import { etcdConditions } from '../../../src/fencing/index.ts'
 import { closeAfterFile, closeAfterTest } from '../../harness/helpers/cleanup.ts'
-import { expectEverythingWorks, expectSeparateNamespaces } from '../expect-namespaces.ts'
+import { expectEverythingWorks, expectSeparateNamespaces } from '../all/expect-namespaces.ts'
 
 const etcd = closeAfterFile(await Etcd.start(1, { args: ['--bcrypt-cost=4'] }))
 const SETUP = [

@@ -22,7 +22,7 @@ import {
 import { closeAfterTest } from '../../harness/helpers/cleanup.ts'
 import { expectSurvivesDroppedConnections } from '../../harness/helpers/idle-connections.ts'
 import { expectMutualExclusion } from '../../harness/helpers/mutual-exclusion.ts'
-import { expectEverythingWorks, expectSeparateNamespaces } from '../expect-namespaces.ts'
+import { expectEverythingWorks, expectSeparateNamespaces } from '../all/expect-namespaces.ts'
 
 async function startServer(kind: typeof MONGODB): Promise<DatabaseServer> {
   return closeAfterTest(await DatabaseServer.start(kind))

@@ -14,7 +14,7 @@ import { readCodeBlocks } from '../../../tools/docs/pages.ts'
 import { DatabaseServer, SECURED_MARIADB } from '../../harness/servers/database.ts'
 import { CliProcess } from '../../harness/helpers/cli.ts'
 import { closeAfterTest } from '../../harness/helpers/cleanup.ts'
-import { expectEverythingWorks, expectSeparateNamespaces } from '../expect-namespaces.ts'
+import { expectEverythingWorks, expectSeparateNamespaces } from '../all/expect-namespaces.ts'
 
 const isMissing = DatabaseServer.isMissing(SECURED_MARIADB)
 let server: DatabaseServer

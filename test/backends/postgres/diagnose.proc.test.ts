@@ -2,7 +2,7 @@
 import pg from 'pg'
 import { expect, test } from 'vitest'
 import { countMissingStandbys } from '../../../src/backends/postgres/diagnose-standbys.ts'
-import { expectFixed, readFinding, readFindings } from '../../advice/helpers.ts'
+import { expectFixed, readFinding, readFindings } from '../../docs/advice/helpers.ts'
 import { eventually } from '../../harness/clocks/host-clock.ts'
 import { closeAfterTest } from '../../harness/helpers/cleanup.ts'
 import { queryPostgres } from '../../harness/servers/admin.ts'

@@ -4,7 +4,7 @@ import pg from 'pg'
 import { describe, expect, onTestFinished, test, vi } from 'vitest'
 import { connect } from '../../harness/connect.ts'
 import { DatabaseServer, POSTGRES, pgbouncer } from '../../harness/servers/database.ts'
-import { expectFixed, getCommands, readFinding, readFindings } from '../../advice/helpers.ts'
+import { expectFixed, getCommands, readFinding, readFindings } from '../../docs/advice/helpers.ts'
 import { closeAfterTest } from '../../harness/helpers/cleanup.ts'
 import {
   admin,

@@ -6,7 +6,7 @@ import { PostgresBackend, buildMigration } from '../../../src/backends/postgres/
 import { parsePostgresUrl } from '../../../src/backends/postgres/url.ts'
 import { LOCK_DELAY_MS } from '../../../src/contract.ts'
 import { DAY_MS } from '../../../src/util/time-units.ts'
-import { expectFixed, getCommands, readFinding } from '../../advice/helpers.ts'
+import { expectFixed, getCommands, readFinding } from '../../docs/advice/helpers.ts'
 import { eventually } from '../../harness/clocks/host-clock.ts'
 import { closeAfterTest } from '../../harness/helpers/cleanup.ts'
 import { TcpProxy } from '../../harness/proxies/tcp-proxy.ts'

@@ -14,7 +14,7 @@ import { connectToFirstWritableServer } from '../../../src/backends/postgres/con
 import { parsePostgresUrl } from '../../../src/backends/postgres/url.ts'
 import { LookupTracker } from '../../../src/backend-kit/connection/lookup-tracker.ts'
 import { findServer } from '../../../tools/servers.mjs'
-import { expectLock, getCommands, withLocks } from '../../advice/helpers.ts'
+import { expectLock, getCommands, withLocks } from '../../docs/advice/helpers.ts'
 import { createCertificates } from '../../harness/servers/certificates.ts'
 import { DatabaseServer, POSTGRES } from '../../harness/servers/database.ts'
 

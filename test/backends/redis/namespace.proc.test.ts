@@ -13,7 +13,7 @@ import { redisGuard } from '../../../src/fencing/index.ts'
 import type { Locks, Target } from '../../../src/index.ts'
 import { realRuntime } from '../../../src/runtime/runtime.ts'
 import { closeAfterFile, closeAfterTest } from '../../harness/helpers/cleanup.ts'
-import { expectEverythingWorks, expectSeparateNamespaces } from '../expect-namespaces.ts'
+import { expectEverythingWorks, expectSeparateNamespaces } from '../all/expect-namespaces.ts'
 
 const LONG_TIMEOUT = { requestTimeoutMs: 60_000 }
 

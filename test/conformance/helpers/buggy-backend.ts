@@ -9,10 +9,10 @@ import type {
 import { BackendError } from '../../../src/errors/errors.ts'
 import type { ClockReading } from '../../../src/queue/lock-table.ts'
 import type { Clocks } from '../../../src/runtime/runtime.ts'
-import type { QueueBug } from '../../backends/engine/model.ts'
-import { Model } from '../../backends/engine/model.ts'
+import type { QueueBug } from '../../queue/model.ts'
+import { Model } from '../../queue/model.ts'
 
-/** Bugs outside the queue logic. Bugs in the queue logic are in test/backends/engine/model.ts. */
+/** Bugs outside the queue logic. Bugs in the queue logic are in test/queue/model.ts. */
 export type BackendBug =
   | 'promotions are not notified'
   | 'events have the wrong fencing token'

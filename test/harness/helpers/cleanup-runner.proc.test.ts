@@ -7,7 +7,7 @@ import { text } from 'node:stream/consumers'
 import { expect, onTestFinished, test } from 'vitest'
 
 /** Starts servers while it loads, both at the top level and inside a `describe`. */
-const FILE = 'test/advice/redis.proc.test.ts'
+const FILE = 'test/docs/advice/redis.proc.test.ts'
 
 test('a run that skips every test of a file leaves no process and no directory', async () => {
   const directory = mkdtempSync(join(tmpdir(), 'holdfast-skipped-'))

@@ -139,7 +139,7 @@ export class Host {
   }
 
   start([file, ...args]: readonly string[], env: NodeJS.ProcessEnv = {}): Program {
-    const preload = resolve('test/recipes/helpers/simulate-host.cjs')
+    const preload = resolve('test/docs/recipes/helpers/simulate-host.cjs')
     const child = spawn(file!, args, {
       cwd: this.home,
       // Do not inherit the test's environment: HOLDFAST_URL would hide a recipe's missing URL.

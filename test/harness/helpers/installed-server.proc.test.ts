@@ -23,7 +23,7 @@ const runNode = (args: string[], env: object) =>
   spawnSync(process.execPath, args, { env: { ...process.env, ...env }, encoding: 'utf8' })
 
 test('npm test passes without a usable server, and ends with the reason for each', () => {
-  const files = ['redis/script', 'etcd-untimed', 'postgres/function', 'util/duration']
+  const files = ['redis/script', 'etcd-untimed', 'postgres/function', 'validation/duration']
   const { status, stdout } = runNode(['tools/test.mjs', ...files], UNUSABLE)
   const lastLines = stdout.trim().split('\n').slice(-5).join('\n')
   expect(lastLines).toContain('Not tested on Redis: it cannot start: redis-server ended')

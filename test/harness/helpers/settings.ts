@@ -15,7 +15,7 @@ export const IS_LONG = process.env['HOLDFAST_LONG'] === '1'
 /**
  * The seed of all randomized tests. It is fixed in `npm test` and `npm run test:all`, so that they
  * fail only on a regression. The matrix draws a new seed for each row and prints it. To set it:
- * `HOLDFAST_SEED=7 npx vitest run test/backends/engine`.
+ * `HOLDFAST_SEED=7 npx vitest run test/queue`.
  */
 export const SEED = Number(process.env['HOLDFAST_SEED'] ?? 1)
 

@@ -1,0 +1,50 @@
+/** Runs the text of a recipe in the test's process, as one replica of a service. */
+import { EventEmitter } from 'node:events'
+import type { Locks, QueueOptions } from '../../../../src/index.ts'
+import { RECIPE_PAGES, readCodeBlocks } from '../../../../tools/docs/pages.ts'
+import { runModule } from './run-module.ts'
+
+export const CALLER_COUNT = 500
+
+const blocks = [...new Set([...RECIPE_PAGES, 'docs/sharding.md'])].flatMap(readCodeBlocks)
+
+/** Returns the only recipe that contains `phrase`. */
+export function readRecipe(phrase: string): string {
+  const found = blocks.filter(({ code }) => code.includes(phrase))
+  if (found.length !== 1) throw new Error(`${found.length} recipes contain '${phrase}'`)
+  return found[0]!.code
+}
+
+/** Runs a recipe with a `process` and a `console` of its own. */
+export function startReplica<Name extends string = never>(code: string, scope: object) {
+  return runModule<Name>(code, {
+    process: Object.assign(new EventEmitter(), { env: { SHARD: '0' }, argv: [] }),
+    console: { log() {}, warn() {}, error() {} },
+    ...scope,
+  })
+}
+
+/** Resolves to the result of a call, or to its error's code or message. */
+export const getOutcome = (call: Promise<unknown>): Promise<unknown> =>
+  call.catch((error: NodeJS.ErrnoException) => error.code ?? error.message)
+
+/** Spreads concurrent calls over the replicas, and counts each outcome. */
+export async function callConcurrently<Replica>(
+  replicas: readonly Replica[],
+  call: (replica: Replica, index: number) => Promise<unknown>,
+): Promise<Record<string, number>> {
+  const calls = Array.from({ length: CALLER_COUNT }, (_, index) =>
+    getOutcome(call(replicas[index % replicas.length]!, index)).then(String),
+  )
+  const counts: Record<string, number> = {}
+  for (const outcome of await Promise.all(calls)) counts[outcome] = (counts[outcome] ?? 0) + 1
+  return counts
+}
+
+/** Ends the lease of the first holder. */
+export async function revoke(operator: Locks, name: string, options?: QueueOptions): Promise<void> {
+  const [holder] = (await operator.admin.inspect(name, options))!.holders
+  await operator.admin.forceRelease(name, holder!.fencingToken, options)
+}
+
+export const fail = (): Promise<never> => Promise.reject(new Error('broken'))

@@ -1,0 +1,67 @@
+/** Runs the recipes for the CLI with a command that fails, or whose lease is lost halfway. */
+import { Redis } from 'ioredis'
+import { beforeEach, describe, expect, test } from 'vitest'
+import { connect } from '../../../src/index.ts'
+import { closeAfterFile } from '../../harness/helpers/cleanup.ts'
+import { RedisServer } from '../../harness/servers/redis.ts'
+import { Host } from '../../harness/helpers/host.ts'
+import { readRecipe, revoke } from './helpers/replica.ts'
+
+const server = closeAfterFile(await RedisServer.start())
+const operator = closeAfterFile(connect(server.url))
+const env = { HOLDFAST_URL: server.url }
+const database = closeAfterFile(new Redis(server.port))
+beforeEach(() => database.flushall())
+
+const podCommand = /command: (\[.*\])/.exec(readRecipe('kind: Deployment'))![1]!
+
+describe.each([
+  {
+    title: 'a leading pod',
+    line: (JSON.parse(podCommand) as string[]).join(' '),
+    name: 'scheduler',
+    kind: 'election',
+  },
+  {
+    title: 'a coding agent',
+    line: /holdfast run .*/.exec(readRecipe('my-app/packages'))![0].replace(' --url file:', ''),
+    name: 'my-app/packages',
+    kind: 'lock',
+  },
+] as const)('$title', ({ line, name, kind }) => {
+  const start = (script: string) =>
+    new Host('one').writeScript('work.sh', script).sh(line.replace(/ -- .*/, ' -- ./work.sh'), env)
+
+  test('lets another process run after its command has failed', async () => {
+    await start('echo fails; exit 3').waitForStdout('fails')
+    const next = start('echo runs')
+    await expect.poll(() => next.stdout).toContain('runs')
+  })
+
+  test('stops its command after a lost lease', async () => {
+    const program = start('echo $$; exec sleep 600')
+    await program.waitForStdout('\n')
+    const pid = Number.parseInt(program.stdout)
+    await revoke(operator, name, { kind })
+    await expect.poll(() => isAlive(pid)).toBe(false)
+  })
+})
+
+function isAlive(pid: number): boolean {
+  try {
+    return process.kill(pid, 0)
+  } catch {
+    return false
+  }
+}
+
+test("a pipeline that has lost its lease fails before it deploys, and keeps its rival's lock", async () => {
+  const steps = readRecipe('GITHUB_ENV').match(/holdfast (renew|release) .*/g)!
+  const { token } = await operator.acquire('deploy', { detached: true, ttl: '1h' })
+  await revoke(operator, 'deploy')
+  const rival = await operator.acquire('deploy', { detached: true, ttl: '1h' })
+  const runner = new Host('runner')
+  for (const step of steps)
+    expect((await runner.sh(step, { ...env, HOLDFAST_TOKEN: token }).ended).code).toBe(79)
+  expect(await operator.release('deploy', rival.token)).toBe(true)
+})
