@@ -1,6 +1,6 @@
 /** Implements `Locks.ping`. */
 import type { LockRequest } from '../contract.ts'
-import type { Client } from '../core/client.ts'
+import type { ClientServices } from '../core/client-services.ts'
 import type { CallHandler } from '../core/dispatch/dispatcher.ts'
 import { BackendError, HoldfastError, UnavailableError } from '../errors/errors.ts'
 import type { TimeoutInstant } from '../runtime/instant.ts'
@@ -49,7 +49,7 @@ interface Probe {
  * All checks of a client share one probe, so they do not pile up during an outage.
  */
 export class HealthChecker {
-  readonly #client: Pick<Client, 'backend' | 'dispatcher' | 'shutdown' | 'timing'>
+  readonly #client: Pick<ClientServices, 'backend' | 'dispatcher' | 'shutdown' | 'timing'>
   /** The checks that wait for the probe. One that times out removes itself. */
   readonly #pendingChecks = new Set<(error: HoldfastError | undefined) => void>()
   /** The probe in flight. */
@@ -62,7 +62,7 @@ export class HealthChecker {
   readonly #trialName: string
   #trialGrantedAt: TimeoutInstant = DISTANT_PAST
 
-  constructor(client: Pick<Client, 'backend' | 'dispatcher' | 'shutdown' | 'timing'>) {
+  constructor(client: Pick<ClientServices, 'backend' | 'dispatcher' | 'shutdown' | 'timing'>) {
     this.#client = client
     this.#trialName = `diagnose:${client.timing.runtime.token()}`
   }

@@ -10,7 +10,7 @@ import type { RequestSnapshot, QueueSnapshot } from '../contract.ts'
 import type { LeaseInstant } from '../runtime/instant.ts'
 import { addMs, nextMultiple } from '../runtime/instant.ts'
 import { inspectQueue, pollQueueSnapshots } from '../core/inspect.ts'
-import type { Client } from '../core/client.ts'
+import type { ClientServices } from '../core/client-services.ts'
 import type { Call } from '../core/dispatch/dispatcher.ts'
 import type { LeaseHandle } from '../core/lease/lease.ts'
 import { ClosedError } from '../errors/errors.ts'
@@ -24,7 +24,10 @@ const WATCH_DELAY_MS = 50
 const getReleaseRequestQueueName = (queue: string): string => `release-request:${queue}`
 
 /** Emits each release request that targets a lease once, until the lease ends. */
-export function watchReleaseRequests({ dispatcher, timing }: Client, lease: LeaseHandle): void {
+export function watchReleaseRequests(
+  { dispatcher, timing }: ClientServices,
+  lease: LeaseHandle,
+): void {
   const lock = lease.heldLock
   const name = getReleaseRequestQueueName(lock.ref.name)
   const seenRequests = new Set<number>()
@@ -83,7 +86,7 @@ export interface ReleaseRequestParams {
  *   has the given fencing token.
  */
 export async function requestRelease(
-  client: Client,
+  client: ClientServices,
   params: ReleaseRequestParams,
 ): Promise<boolean> {
   const timeout = new AbortController()
@@ -92,7 +95,7 @@ export async function requestRelease(
 }
 
 async function publishAndWait(
-  client: Client,
+  client: ClientServices,
   { name, queue, waitMs, fencingToken, label }: ReleaseRequestParams,
   signal: AbortSignal,
 ): Promise<boolean> {

@@ -14,8 +14,8 @@ import {
 } from '../validation/validate.ts'
 import { overrideDefaults } from '../core/request/options.ts'
 import { resolvePolicy } from '../core/request/policy.ts'
-import type { ClientLimits } from '../core/client.ts'
-import { createClient } from '../core/client.ts'
+import type { ClientLimits } from '../core/client-services.ts'
+import { createClientServices } from '../core/client-services.ts'
 import { watchReleaseRequests } from '../admin/request-release.ts'
 import { closeOnSignal } from '../core/signal-handler.ts'
 import { watchSlowAcquire } from '../core/slow-acquire.ts'
@@ -254,7 +254,9 @@ export function createLocks(
   }
   const hooks = { watchSlowAcquire, watchReleaseRequests }
   // An application may create its client during the first request that needs one.
-  const client = runInBackground(() => createClient(backend, runtime, clientLimits, hooks, log))
+  const client = runInBackground(() =>
+    createClientServices(backend, runtime, clientLimits, hooks, log),
+  )
   // All listeners of a signal share the first one's async context, so it must not suppress traces.
   if (handleSignals)
     client.shutdown.afterClose(

@@ -12,7 +12,7 @@ import type { Participant } from './request/owner-info.ts'
 import { inspectQueue } from './inspect.ts'
 import type { ResolvedOptions } from './request/options.ts'
 import { QUEUE_KINDS } from './request/options.ts'
-import type { Client } from './client.ts'
+import type { ClientServices } from './client-services.ts'
 import type { OwnerMetadata, ParentLock } from './request/owner-info.ts'
 import { PARENT_PROCESS_LOCK, decodeOwnerInfo, isDetachedOwner } from './request/owner-info.ts'
 import { FAIL_FAST } from './dispatch/retrier.ts'
@@ -46,7 +46,7 @@ interface DeadlockWarning {
  * @param holders - The holders of the lock that the caller is waiting for.
  */
 export async function findDeadlock(
-  client: Client,
+  client: ClientServices,
   request: ResolvedOptions,
   held: readonly LeaseHandle[],
   holders: readonly Participant[],
@@ -132,7 +132,7 @@ function isHeldByAncestorProcess({ owner, heldMs = 0 }: Participant): boolean {
  * waiters already held when they requested it (`parentLock` in their metadata).
  */
 async function findLocksBlockedByCaller(
-  client: Client,
+  client: ClientServices,
   { name, queueName, kind }: ResolvedOptions,
   held: readonly LeaseHandle[],
 ): Promise<ReadonlyMap<string, BlockedLock>> {
@@ -189,7 +189,7 @@ async function findLocksBlockedByCaller(
 
 /** Returns the lock that a multi-lock has acquired in the same batch as the owner's, before it. */
 async function findPreviousInBatch(
-  client: Client,
+  client: ClientServices,
   prefix: string,
   { previousInBatch: name, host, pid }: Partial<OwnerMetadata>,
 ): Promise<ParentLock | undefined> {

@@ -2,7 +2,7 @@
 import type { InspectCommand, RequestSnapshot, QueueSnapshot } from '../contract.ts'
 import { ClosedError } from '../errors/errors.ts'
 import { withToJson } from '../util/json.ts'
-import type { Client } from './client.ts'
+import type { ClientServices } from './client-services.ts'
 import { isPermanentError } from '../errors/backoff.ts'
 import type { Participant } from './request/owner-info.ts'
 import { decodeOwnerInfo, readPermits, sanitizeDurationMs } from './request/owner-info.ts'
@@ -37,7 +37,7 @@ export function toParticipant(request: RequestSnapshot, capacity: number): Parti
  * cannot be counted, but the metadata of their requests shows whether there may be any.
  */
 export function countWaiters(
-  { localQueues }: Pick<Client, 'localQueues'>,
+  { localQueues }: Pick<ClientServices, 'localQueues'>,
   { name, waiters, omittedWaiters = 0 }: QueueSnapshot,
 ): { readonly waiterCount: number; readonly mayHaveMoreWaiters: boolean } {
   const localQueue = localQueues.get(name)
@@ -58,7 +58,7 @@ export function countWaiters(
  *   have thousands of waiters.
  */
 export async function inspectQueue(
-  client: Client,
+  client: ClientServices,
   name: string,
   queue: string,
   maxWaiters: number = 0,
@@ -71,7 +71,7 @@ export async function inspectQueue(
 
 /** Lists the non-empty queues whose names start with one of `prefixes`, page by page. */
 export async function* listQueues(
-  { dispatcher, retrier, shutdown }: Client,
+  { dispatcher, retrier, shutdown }: ClientServices,
   prefixes: readonly string[],
   maxWaiters: number,
 ): AsyncGenerator<readonly QueueSnapshot[]> {
@@ -117,7 +117,7 @@ export interface PollOptions {
  * the first reply, transient errors are ignored.
  */
 export async function* pollQueueSnapshots(
-  client: Client,
+  client: ClientServices,
   name: string,
   queue: string,
   { signal, isWatching = false, onError }: PollOptions,

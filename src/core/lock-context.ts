@@ -6,14 +6,14 @@
  */
 import { AsyncLocalStorage } from 'node:async_hooks'
 import type { InternalLease } from './lease/lease.ts'
-import type { Client } from './client.ts'
+import type { ClientServices } from './client-services.ts'
 
 /**
  * One enclosing critical section. Other copies and versions of this package read these objects, so
  * fields may be added but never changed.
  */
 export interface LockFrame {
-  readonly clientContext: Client
+  readonly clientContext: ClientServices
   /** The lease that was passed to the critical section. */
   readonly lease: InternalLease
 }
@@ -33,7 +33,7 @@ const globals = globalThis as {
  * Released leases are dropped from the context, even lost ones. Otherwise a chain of `run` calls,
  * each scheduled by a timer in the previous one, would keep all earlier leases in memory.
  */
-export function runInLockContext<T>(client: Client, lease: InternalLease, fn: () => T): T {
+export function runInLockContext<T>(client: ClientServices, lease: InternalLease, fn: () => T): T {
   // Create the global `AsyncLocalStorage` on first use, because importing the package must not
   // modify the global object.
   const storage = (globals[ASYNC_LOCAL_STORAGE_KEY] ??= new AsyncLocalStorage())
@@ -63,6 +63,6 @@ export function getEnclosingLocks(): readonly LockFrame[] {
 }
 
 /** Like `getEnclosingLocks`, but only returns the locks of one client. */
-export function getEnclosingLocksOfClient(client: Client): readonly LockFrame[] {
+export function getEnclosingLocksOfClient(client: ClientServices): readonly LockFrame[] {
   return getEnclosingLocks().filter((frame) => frame.clientContext === client)
 }

@@ -10,7 +10,7 @@ import type { HoldfastEvents } from './lease/events.ts'
 import { channels, emit } from './lease/events.ts'
 import type { Participant } from './request/owner-info.ts'
 import { countWaiters, toParticipant } from './inspect.ts'
-import type { Client } from './client.ts'
+import type { ClientServices } from './client-services.ts'
 import { escapeControlChars, formatOrdinal, formatElapsed } from '../util/format.ts'
 import type { Acquisition } from './wait/acquisition.ts'
 import {
@@ -41,7 +41,7 @@ const DEADLINE_MARGIN_MS = 1000
 const WAIT_ADVICE = 'If such a wait is normal, set the option wait to the longest acceptable time.'
 
 /** Starts the periodic reports for one waiter. Cancel the returned timer when the wait ends. */
-export function watchSlowAcquire(client: Client, wait: Acquisition): TimerHandle {
+export function watchSlowAcquire(client: ClientServices, wait: Acquisition): TimerHandle {
   const { options: request, caller } = wait
   const { slowAcquireAfterMs, slowAcquireIntervalMs } = client.limits
   const { name, kind, waitMs } = request
@@ -120,13 +120,16 @@ function getLimiters(runtime: Runtime): Limiters {
 }
 
 /** Describes an outage or overload. Returns `undefined` if the caller is waiting for a holder. */
-function describeServerDelay({ backend }: Client, wait: Acquisition): string | undefined {
+function describeServerDelay({ backend }: ClientServices, wait: Acquisition): string | undefined {
   if (wait.outageMessage !== undefined || !wait.progress.isThrottled) return wait.outageMessage
   return `the request is queued in this process, because the server (${backend.kind}) is still working on earlier ones`
 }
 
 /** Describes the wait. Returns `undefined` if the lock was granted and the reply is in flight. */
-async function fetchWaitReport(client: Client, wait: Acquisition): Promise<WaitReport | undefined> {
+async function fetchWaitReport(
+  client: ClientServices,
+  wait: Acquisition,
+): Promise<WaitReport | undefined> {
   const heading = `waiting for ${escapeControlChars(wait.options.name)}`
   const delay = describeServerDelay(client, wait)
   if (delay !== undefined)

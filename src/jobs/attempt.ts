@@ -1,5 +1,5 @@
 /** One attempt at a job, from the record of its start until that of its outcome. */
-import type { Client } from '../core/client.ts'
+import type { ClientServices } from '../core/client-services.ts'
 import type { LeaseHandle } from '../core/lease/lease.ts'
 import { FAIL_FAST } from '../core/dispatch/retrier.ts'
 import { HoldfastError, LeaseLostError } from '../errors/errors.ts'
@@ -49,7 +49,7 @@ export class JobClaim {
   /** The current occurrence in this job's zone, or `undefined` for a rerun of an earlier one. */
   readonly currentAt: number | undefined
   readonly #scheduledAt: number
-  readonly #client: Client
+  readonly #client: ClientServices
   readonly #log: JobLog
   readonly #hooks: ClaimHooks
   /** Set once the run has an outcome. For a failure, it resolves when callers may stop waiting. */
@@ -59,7 +59,7 @@ export class JobClaim {
   #interruption: Interruption | undefined
 
   constructor(
-    client: Client,
+    client: ClientServices,
     log: JobLog,
     lease: LeaseHandle,
     attempt: Attempt,

@@ -15,7 +15,7 @@
  *
  * The time comes from the server. By their own clocks, the fastest replica would always win.
  */
-import type { Client } from '../core/client.ts'
+import type { ClientServices } from '../core/client-services.ts'
 import type { LeaseHandle } from '../core/lease/lease.ts'
 import type { ResolvedOptions } from '../core/request/options.ts'
 import { EXCLUSIVE_LOCK_TYPE, resolveOptions } from '../core/request/options.ts'
@@ -101,8 +101,8 @@ export class JobCoordinator {
   readonly name: string
   readonly calendar: Calendar
   readonly reporter: JobReporter
-  readonly #scope: LockClientDependencies
-  readonly #client: Client
+  readonly #dependencies: LockClientDependencies
+  readonly #client: ClientServices
   readonly #request: ResolvedOptions
   readonly #schedule: Schedule
   readonly #storesErrorMessage: boolean
@@ -112,19 +112,29 @@ export class JobCoordinator {
   #stopping = new AbortController()
 
   /** @throws `TypeError` or `RangeError` if an argument is invalid. */
-  constructor(scope: LockClientDependencies, name: string, options: JobOptions, warn: JobWarner) {
-    const defaults = { ...scope.defaults, waitMs: 0, maxWaiters: Infinity, maxHoldMs: Infinity }
+  constructor(
+    dependencies: LockClientDependencies,
+    name: string,
+    options: JobOptions,
+    warn: JobWarner,
+  ) {
+    const defaults = {
+      ...dependencies.defaults,
+      waitMs: 0,
+      maxWaiters: Infinity,
+      maxHoldMs: Infinity,
+    }
     this.#request = resolveOptions(name, EXCLUSIVE_LOCK_TYPE, options, defaults, OPTION_NAMES)
     const { storeErrorMessage = false } = options
     checkOptionalBoolean(storeErrorMessage, 'storeErrorMessage')
     this.#schedule = resolveSchedule(options)
     this.calendar = createCachedCalendar(this.#schedule)
     this.name = name
-    this.#scope = scope
-    this.#client = scope.client
+    this.#dependencies = dependencies
+    this.#client = dependencies.client
     this.#storesErrorMessage = storeErrorMessage
-    this.#log = new JobLog(scope, name)
-    this.reporter = new JobReporter(scope.client, this, warn)
+    this.#log = new JobLog(dependencies, name)
+    this.reporter = new JobReporter(dependencies.client, this, warn)
   }
 
   get logQueueName(): string {
@@ -263,7 +273,10 @@ export class JobCoordinator {
     { now, period }: JobState,
     limit: WaitLimit = NO_WAIT,
   ): Promise<Participant | undefined> {
-    const holder = await this.#send((retry) => readHolder(this.#scope, this.name, retry), limit)
+    const holder = await this.#send(
+      (retry) => readHolder(this.#dependencies, this.name, retry),
+      limit,
+    )
     if (holder && toJobRun(holder, now, period.end - period.start).isOverdue)
       this.reporter.reportOverdue({
         fencingToken: holder.fencingToken,

@@ -23,14 +23,14 @@ type AttemptStage = 'started' | 'succeeded' | 'failed' | 'crashed'
 
 /** Yields the progress of a trigger once a second, until `signal` aborts. Outlasts an outage. */
 export async function* followTrigger(
-  scope: LockClientDependencies,
+  dependencies: LockClientDependencies,
   name: string,
   trigger: StoredTrigger,
   signal: AbortSignal | undefined,
 ): AsyncGenerator<TriggerProgress> {
-  const log = new JobLog(scope, name)
+  const log = new JobLog(dependencies, name)
   const confirm = async ({ attempt }: TriggerProgress): Promise<TriggerProgress> => {
-    const holder = await readHolder(scope, name, FAIL_FAST)
+    const holder = await readHolder(dependencies, name, FAIL_FAST)
     if (attempt && String(holder?.fencingToken) === attempt.runId)
       return { stage: 'started', attempt }
     // A poll may be stale, and an attempt records its outcome before it releases the lock.
@@ -47,7 +47,12 @@ export async function* followTrigger(
     if (isPermanentError(error, true)) throw error
   }
   const options = { signal, onError }
-  for await (const snapshot of pollQueueSnapshots(scope.client, name, log.queueName, options)) {
+  for await (const snapshot of pollQueueSnapshots(
+    dependencies.client,
+    name,
+    log.queueName,
+    options,
+  )) {
     const polled = findProgress(log.parse(snapshot).records, trigger)
     const isCertain = polled.stage !== 'started' && polled.stage !== 'gone'
     const progress = isCertain ? polled : await confirm(polled).catch(onError)

@@ -17,7 +17,7 @@
  * | `follow.ts`      | what has become of an operator's trigger                |
  * | `wake-ups.ts`    | how idle replicas learn of an operation                 |
  */
-import type { Client } from '../core/client.ts'
+import type { ClientServices } from '../core/client-services.ts'
 import type { InternalLease } from '../core/lease/lease.ts'
 import { getEnclosingLocksOfClient } from '../core/lock-context.ts'
 import { formatQueueName } from '../core/request/options.ts'
@@ -43,15 +43,15 @@ const leasesOfRuns = new WeakSet<InternalLease>()
 
 /** Implements `Locks.job`. */
 export function createJob<T>(
-  scope: LockClientDependencies,
+  dependencies: LockClientDependencies,
   name: string,
   options: JobOptions,
   fn: (context: JobContext) => T | Promise<T>,
 ): Job<T> {
   checkNotGenerator(fn)
-  const { client } = scope
+  const { client } = dependencies
   let scheduler: JobScheduler | undefined
-  const coordinator = new JobCoordinator(scope, name, options, (code, message) => {
+  const coordinator = new JobCoordinator(dependencies, name, options, (code, message) => {
     client.log.warn(code, code === 'JOB_OVERDUE' ? `${message} ${OVERDUE_ADVICE}` : message)
     if (code === 'JOB_FAILED' || code === 'JOB_MISSED') scheduler?.forwardWarning(code, message)
   })
@@ -95,7 +95,7 @@ export function createJob<T>(
       // A run of this job, or of the one that it replaces, is waiting for this call.
       const enclosing = getEnclosingLocksOfClient(client).flatMap(({ lease }) => lease.parts)
       // An election or a semaphore of the same name has another queue, and blocks no run.
-      const queueName = formatQueueName('lock', scope.defaults.prefix, name)
+      const queueName = formatQueueName('lock', dependencies.defaults.prefix, name)
       if (enclosing.some(({ heldLock }) => heldLock.ref.name === queueName)) return
       await scheduler?.ended
       while (callsInProgress.size > 0) await Promise.allSettled(callsInProgress)
@@ -111,7 +111,7 @@ export function createJob<T>(
 
 /** @param isFailureLogged - Whether the caller logs a rejection, and names a lost lease there. */
 async function runClaimed<T>(
-  client: Client,
+  client: ClientServices,
   claim: JobClaim,
   fn: (context: JobContext) => T | Promise<T>,
   isFailureLogged = false,

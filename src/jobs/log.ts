@@ -4,7 +4,7 @@
  */
 import { inspectQueue } from '../core/inspect.ts'
 import type { Command, QueueSnapshot, RequestRef } from '../contract.ts'
-import type { Client } from '../core/client.ts'
+import type { ClientServices } from '../core/client-services.ts'
 import type { OwnerInfo } from '../core/request/owner-info.ts'
 import { deriveOwnerToken } from '../core/request/owner-token.ts'
 import type { RetryLimit } from '../core/dispatch/retrier.ts'
@@ -31,13 +31,13 @@ export function getLogQueueName({ defaults }: LockClientDependencies, name: stri
 
 export class JobLog {
   readonly queueName: string
-  readonly #client: Client
+  readonly #client: ClientServices
   readonly #name: string
 
-  constructor(scope: LockClientDependencies, name: string) {
-    this.#client = scope.client
+  constructor(dependencies: LockClientDependencies, name: string) {
+    this.#client = dependencies.client
     this.#name = name
-    this.queueName = getLogQueueName(scope, name)
+    this.queueName = getLogQueueName(dependencies, name)
   }
 
   /** A stale result would repeat a run, ignore a pause, or make an operation miss a record. */

@@ -48,48 +48,51 @@ export interface StoredTrigger {
 
 /** Implements `Admin.pauseJob`. */
 export async function pauseJob(
-  scope: LockClientDependencies,
+  dependencies: LockClientDependencies,
   name: string,
   options: JobOperationOptions,
 ): Promise<boolean> {
   checkOptions(options, OPTION_NAMES)
-  const job = await readKnownJob(scope, name, options)
+  const job = await readKnownJob(dependencies, name, options)
   const pause = findPause(job)
   // A stored pause is written again, because a failed call may still remove its record: a pause
   // that is retracted, or a resume that is delayed. Without a new reason, the record is a copy.
   await append(job, { type: 'paused' }, options.reason?.trim() ? undefined : pause)
   // A trigger from before the pause must not override it.
   await remove(job, ['paused', 'triggered', 'rerun'])
-  await wakeReplicas(scope.client, job.log.queueName)
+  await wakeReplicas(dependencies.client, job.log.queueName)
   return !pause
 }
 
 /** Implements `Admin.resumeJob`. */
-export async function resumeJob(scope: LockClientDependencies, name: string): Promise<boolean> {
-  const job = await readKnownJob(scope, name)
+export async function resumeJob(
+  dependencies: LockClientDependencies,
+  name: string,
+): Promise<boolean> {
+  const job = await readKnownJob(dependencies, name)
   // The record would skip an occurrence that is due, or hide one that was missed.
   if (!findPause(job)) return false
   await append(job, { type: 'resumed' })
   await remove(job, ['paused', 'resumed'])
-  await wakeReplicas(scope.client, job.log.queueName)
+  await wakeReplicas(dependencies.client, job.log.queueName)
   return true
 }
 
 /** Implements `Admin.triggerJob`. */
 export async function triggerJob(
-  scope: LockClientDependencies,
+  dependencies: LockClientDependencies,
   name: string,
   options: JobTriggerOptions,
 ): Promise<StoredTrigger> {
   checkOptions(options, TRIGGER_OPTION_NAMES)
   const requestedAt = parseScheduledAt(options.scheduledAt)
-  const job = await readKnownJob(scope, name, options)
+  const job = await readKnownJob(dependencies, name, options)
   const operation: Operation =
     requestedAt === undefined ? { type: 'triggered' } : planRerun(job, requestedAt)
   const id = await append(job, operation)
   // The new trigger replaces those that are pending, so that the log does not grow.
   if (operation.type === 'triggered') await remove(job, ['triggered'])
-  await wakeReplicas(scope.client, job.log.queueName)
+  await wakeReplicas(dependencies.client, job.log.queueName)
   const runIds = job.records.filter(isAttempt).map(({ runId }) => Number(runId))
   return { id, type: operation.type, lastRunId: Math.max(0, ...runIds) }
 }
@@ -149,8 +152,8 @@ function findInEarlierZone(
 }
 
 /** Implements `Admin.removeJob`. */
-export async function removeJob(scope: LockClientDependencies, name: string): Promise<void> {
-  const read = await readJob(scope, name, {})
+export async function removeJob(dependencies: LockClientDependencies, name: string): Promise<void> {
+  const read = await readJob(dependencies, name, {})
   const { log, records } = read
   const removal = records.findLast(({ type }) => type === 'removed')
   const job = await toKnownJob(read, findLatest(records) ?? removal)
@@ -159,7 +162,7 @@ export async function removeJob(scope: LockClientDependencies, name: string): Pr
   await append(job, { type: 'removed', dueAt: findDueAtAfterRemoval(job) })
   for (const record of records) await log.removeDurably(record)
   // A job that is still started then comes back at once, and can be operated again.
-  await wakeReplicas(scope.client, log.queueName)
+  await wakeReplicas(dependencies.client, log.queueName)
 }
 
 /** An attempt may be ahead of this clock, and of the occurrences in the latest record's zone. */
@@ -171,7 +174,7 @@ function findDueAtAfterRemoval({ schedule }: KnownJob): number | undefined {
 }
 
 interface ReadJob extends LogSnapshot {
-  readonly scope: LockClientDependencies
+  readonly dependencies: LockClientDependencies
   readonly name: string
   readonly log: JobLog
   readonly options: JobOperationOptions
@@ -191,31 +194,32 @@ function checkOptions(options: JobOperationOptions, names: ReadonlySet<string>):
 }
 
 async function readJob(
-  scope: LockClientDependencies,
+  dependencies: LockClientDependencies,
   name: string,
   options: JobOperationOptions,
 ): Promise<ReadJob> {
   checkFullName(name)
-  await registerTasks(scope.client, `job:${name}`)
-  const log = new JobLog(scope, name)
-  return { ...(await log.readConsistently()), scope, name, log, options }
+  await registerTasks(dependencies.client, `job:${name}`)
+  const log = new JobLog(dependencies, name)
+  return { ...(await log.readConsistently()), dependencies, name, log, options }
 }
 
 async function readKnownJob(
-  scope: LockClientDependencies,
+  dependencies: LockClientDependencies,
   name: string,
   options: JobOperationOptions = {},
 ): Promise<KnownJob> {
-  const job = await readJob(scope, name, options)
+  const job = await readJob(dependencies, name, options)
   return toKnownJob(job, findLatest(job.records))
 }
 
 /** @throws `JOB_NOT_FOUND` without a record. */
 async function toKnownJob(job: ReadJob, latest: JobRecord | undefined): Promise<KnownJob> {
-  const { scope, name } = job
+  const { dependencies, name } = job
   if (!latest) {
     const advice =
-      (await suggestName(scope, name)) || '. A job is known once a program has started or run it.'
+      (await suggestName(dependencies, name)) ||
+      '. A job is known once a program has started or run it.'
     throw new HoldfastError('JOB_NOT_FOUND', name, `there is no job "${name}"${advice}`)
   }
   const calendar = tryCreateCalendar(latest)
@@ -224,11 +228,11 @@ async function toKnownJob(job: ReadJob, latest: JobRecord | undefined): Promise<
 }
 
 /** Looks for a typo, and for the name with the `prefix` of an application. */
-async function suggestName(scope: LockClientDependencies, name: string): Promise<string> {
-  const queuePrefix = getLogQueueName(scope, '')
+async function suggestName(dependencies: LockClientDependencies, name: string): Promise<string> {
+  const queuePrefix = getLogQueueName(dependencies, '')
   const names: string[] = []
   try {
-    for await (const page of listQueues(scope.client, [queuePrefix], 0)) {
+    for await (const page of listQueues(dependencies.client, [queuePrefix], 0)) {
       const jobs = page.filter((queue) => findLatest(parseRecords(queue, 0)))
       names.push(...jobs.map((queue) => queue.name.slice(queuePrefix.length)))
       if (names.length >= MAX_SEARCHED_JOBS) break
@@ -247,9 +251,9 @@ function findPause({ records }: KnownJob): JobRecord | undefined {
 
 /** Returns the ID of the new record, which has the time, reason and owner of `original`, if set. */
 async function append(job: KnownJob, operation: Operation, original?: JobRecord): Promise<string> {
-  const { scope, log, latest, now, options } = job
+  const { dependencies, log, latest, now, options } = job
   const { cron, timeZone } = latest
-  const id = scope.client.timing.runtime.token()
+  const id = dependencies.client.timing.runtime.token()
   const operator = options.operator ? { label: options.operator } : undefined
   const { at, reason, owner } = (original as (JobRecord & Operation) | undefined) ?? {
     at: now,

@@ -1,5 +1,5 @@
 /** The events and warnings of one job in one process. */
-import type { Client } from '../core/client.ts'
+import type { ClientServices } from '../core/client-services.ts'
 import type { JobEvent } from '../core/lease/events.ts'
 import { channels } from '../core/lease/events.ts'
 import type { LeaseHandle } from '../core/lease/lease.ts'
@@ -49,7 +49,7 @@ interface ReportedJob {
 }
 
 export class JobReporter {
-  readonly #client: Client
+  readonly #client: ClientServices
   readonly #job: ReportedJob
   readonly #warn: JobWarner
   /** What the next event reports. */
@@ -61,7 +61,7 @@ export class JobReporter {
   #missedAt: number | undefined
   readonly #clockSkewLimiter: WarningLimiter
 
-  constructor(client: Client, job: ReportedJob, warn: JobWarner) {
+  constructor(client: ClientServices, job: ReportedJob, warn: JobWarner) {
     this.#client = client
     this.#job = job
     this.#warn = warn

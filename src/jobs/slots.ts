@@ -1,12 +1,12 @@
 /** Implements `jobConcurrency`: the attempts of one client take turns, in the order in which they ask. */
-import type { Client } from '../core/client.ts'
+import type { ClientServices } from '../core/client-services.ts'
 
 interface Queue {
   readonly granted: Set<Slot>
   readonly waiting: Set<Slot>
 }
 
-const queuesByClient = new WeakMap<Client, Queue>()
+const queuesByClient = new WeakMap<ClientServices, Queue>()
 
 /** The permission to make an attempt, which its owner can ask for any number of times. */
 export class Slot {
@@ -15,7 +15,7 @@ export class Slot {
   readonly #queue: Queue
   readonly #limit: number
 
-  constructor(client: Client) {
+  constructor(client: ClientServices) {
     this.#queue = queuesByClient.get(client) ?? { granted: new Set(), waiting: new Set() }
     this.#limit = client.limits.jobConcurrency
     queuesByClient.set(client, this.#queue)

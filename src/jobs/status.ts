@@ -28,28 +28,32 @@ export interface JobLockMetadata {
 
 /** Implements `Admin.inspectJob`. */
 export async function inspectJob(
-  scope: LockClientDependencies,
+  dependencies: LockClientDependencies,
   name: string,
 ): Promise<JobStatus | undefined> {
   checkFullName(name)
-  await registerTasks(scope.client, `job:${name}`)
-  const log = new JobLog(scope, name)
-  return readStatus(scope, name, log, await log.readForMonitoring())
+  await registerTasks(dependencies.client, `job:${name}`)
+  const log = new JobLog(dependencies, name)
+  return readStatus(dependencies, name, log, await log.readForMonitoring())
 }
 
 /** Implements `Admin.listJobs`. */
 export async function* listJobs(
-  scope: LockClientDependencies,
+  dependencies: LockClientDependencies,
   prefix: string,
 ): AsyncGenerator<JobStatus> {
-  await registerTasks(scope.client, `job:${prefix}`)
-  const nameOffset = getLogQueueName(scope, '').length
-  for await (const page of listQueues(scope.client, [getLogQueueName(scope, prefix)], 0)) {
+  await registerTasks(dependencies.client, `job:${prefix}`)
+  const nameOffset = getLogQueueName(dependencies, '').length
+  for await (const page of listQueues(
+    dependencies.client,
+    [getLogQueueName(dependencies, prefix)],
+    0,
+  )) {
     const reads = page.map(async (snapshot) => {
       const name = snapshot.name.slice(nameOffset)
-      const log = new JobLog(scope, name)
+      const log = new JobLog(dependencies, name)
       const parsed = log.parse(snapshot)
-      return isRemoved(parsed.records) ? undefined : readStatus(scope, name, log, parsed)
+      return isRemoved(parsed.records) ? undefined : readStatus(dependencies, name, log, parsed)
     })
     yield* (await Promise.all(reads)).filter((status) => status !== undefined)
   }
@@ -91,12 +95,12 @@ export function describeJobFailure({ error }: { readonly error?: JobAttempt['err
 
 /** Returns `undefined` if the name is not that of a job. */
 async function readStatus(
-  scope: LockClientDependencies,
+  dependencies: LockClientDependencies,
   name: string,
   log: JobLog,
   snapshot: LogSnapshot,
 ): Promise<JobStatus | undefined> {
-  const holder = await readHolder(scope, name)
+  const holder = await readHolder(dependencies, name)
   const runId = String(holder?.fencingToken)
   // An attempt records its outcome before it releases the lock. Only a read after that of the
   // holder can tell a crash from a run that has just ended.

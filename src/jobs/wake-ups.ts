@@ -8,7 +8,7 @@
  * records its schedule again if that is missing.
  */
 import { inspectQueue } from '../core/inspect.ts'
-import type { Client } from '../core/client.ts'
+import type { ClientServices } from '../core/client-services.ts'
 import { runWithoutLocks } from '../core/lock-context.ts'
 import { FAIL_FAST } from '../core/dispatch/retrier.ts'
 import { createSharedRequest } from '../command.ts'
@@ -31,7 +31,7 @@ const MAX_SIGNS_IN_A_ROW = 2
 const toKey = (logQueueName: string): string => JSON.stringify({ jobLog: logQueueName })
 
 /** Never rejects, because the operator's change is already stored. */
-export async function wakeReplicas(client: Client, logQueueName: string): Promise<void> {
+export async function wakeReplicas(client: ClientServices, logQueueName: string): Promise<void> {
   const { dispatcher, retrier, timing } = client
   const request = {
     ...createSharedRequest({ name: QUEUE_NAME, ownerToken: timing.runtime.token() }, TTL_MS),
@@ -49,11 +49,11 @@ interface Listener {
   readonly wake: () => void
 }
 
-const watchers = new WeakMap<Client, WakeUpWatcher>()
+const watchers = new WeakMap<ClientServices, WakeUpWatcher>()
 
 /** @returns A function that removes the listener. */
 export function listenForWakeUps(
-  client: Client,
+  client: ClientServices,
   logQueueName: string,
   wake: () => void,
 ): () => void {
@@ -72,7 +72,7 @@ export function listenForWakeUps(
 /** `pollQueueSnapshots` is not used, because its timer queue wakes the process every second. */
 class WakeUpWatcher {
   readonly listeners: Set<Listener> = new Set()
-  readonly #client: Client
+  readonly #client: ClientServices
   readonly #sleeper: Sleeper
   readonly #unwatch: (() => void) | undefined
   readonly #unsubscribe: () => void
@@ -80,7 +80,7 @@ class WakeUpWatcher {
   /** The hints since the last poll, without the first one, which says that the watch has begun. */
   #hintCount = -1
 
-  constructor(client: Client) {
+  constructor(client: ClientServices) {
     this.#client = client
     const { runtime } = client.timing
     this.#sleeper = new Sleeper(runtime)

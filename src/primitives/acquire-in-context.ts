@@ -9,7 +9,7 @@ import { getEnclosingLocks } from '../core/lock-context.ts'
 import { acquireTracingChannel } from '../core/lease/events.ts'
 import type { LeaseHandle, InternalLease } from '../core/lease/lease.ts'
 import type { ResolvedOptions } from '../core/request/options.ts'
-import type { Client } from '../core/client.ts'
+import type { ClientServices } from '../core/client-services.ts'
 import type { Caller } from '../core/wait/acquisition.ts'
 import type { OwnerInfo } from '../core/request/owner-info.ts'
 import { traceChannel } from '../core/request/lock-trace.ts'
@@ -32,7 +32,7 @@ interface CallerExtras {
  * @param acquired - The leases that a multi-lock has acquired so far.
  */
 export function acquireWithEnclosingLocks(
-  client: Client,
+  client: ClientServices,
   request: ResolvedOptions,
   acquired: readonly LeaseHandle[] = [],
   extras?: CallerExtras,
@@ -46,7 +46,7 @@ export function acquireWithEnclosingLocks(
 }
 
 function acquireAsCaller(
-  client: Client,
+  client: ClientServices,
   request: ResolvedOptions,
   acquired: readonly LeaseHandle[],
   extras: CallerExtras | undefined,
@@ -86,7 +86,7 @@ function acquireAsCaller(
  * @param previousInBatch - The preceding name in the batch, if any.
  */
 export async function tryTentatively(
-  client: Client,
+  client: ClientServices,
   request: ResolvedOptions,
   parent: LeaseHandle | undefined,
   previousInBatch: string | undefined,
@@ -96,7 +96,7 @@ export async function tryTentatively(
   return client.acquire({ ...request, waitMs: 0 }, { heldLeases: [], metadata, isTentative: true })
 }
 
-function getEnclosingLeases(client: Client, frames: readonly LockFrame[]): InternalLease[] {
+function getEnclosingLeases(client: ClientServices, frames: readonly LockFrame[]): InternalLease[] {
   return frames.filter((each) => each.clientContext === client).map(({ lease }) => lease)
 }
 

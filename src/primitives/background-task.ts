@@ -3,7 +3,7 @@
  * would otherwise keep running the old code after a hot reload. Two in one synchronous stretch of
  * code are no reload, but a loop that gives all its tasks one name.
  */
-import type { Client } from '../core/client.ts'
+import type { ClientServices } from '../core/client-services.ts'
 import { ArgumentTypeError } from '../errors/errors.ts'
 
 /** A started job or a campaign. */
@@ -24,7 +24,7 @@ export interface ReplaceOptions<T> {
 }
 
 /** The latest tasks of each client by a key such as `job:report`, until they have ended. */
-const tasksByClient = new WeakMap<Client, Map<string, BackgroundTask>>()
+const tasksByClient = new WeakMap<ClientServices, Map<string, BackgroundTask>>()
 
 /** The tasks that the synchronous code which is still running has started. */
 const freshTasks = new WeakSet<BackgroundTask>()
@@ -35,7 +35,7 @@ const freshTasks = new WeakSet<BackgroundTask>()
  * @throws `TypeError` if that one has only just been started.
  */
 export function replaceTask<T extends BackgroundTask>(
-  client: Client,
+  client: ClientServices,
   { kind, name, start }: ReplaceOptions<T>,
 ): T {
   const key = `${kind}:${name}`
@@ -64,12 +64,12 @@ export function replaceTask<T extends BackgroundTask>(
  * Makes the client's tasks known to the server, so that an operation finds a job right after
  * `start()`, which returns nothing to await.
  */
-export async function registerTasks(client: Client, keyPrefix: string): Promise<void> {
+export async function registerTasks(client: ClientServices, keyPrefix: string): Promise<void> {
   const tasks = [...getTasks(client)].filter(([key]) => key.startsWith(keyPrefix))
   await Promise.all(tasks.map(async ([, task]) => task.register?.()))
 }
 
-function getTasks(client: Client): Map<string, BackgroundTask> {
+function getTasks(client: ClientServices): Map<string, BackgroundTask> {
   const tasks = tasksByClient.get(client) ?? new Map<string, BackgroundTask>()
   tasksByClient.set(client, tasks)
   return tasks

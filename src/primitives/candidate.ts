@@ -1,6 +1,6 @@
 /** Campaigns in the background, and reports terms through callbacks, as client-go's `leaderelection`. */
 import { AsyncLocalStorage } from 'node:async_hooks'
-import type { Client } from '../core/client.ts'
+import type { ClientServices } from '../core/client-services.ts'
 import type { CampaignStatus } from '../core/lease/events.ts'
 import {
   campaignFailureChannel,
@@ -109,7 +109,7 @@ interface CampaignTask extends BackgroundTask {
 
 /** One call of `onStartedLeading` or `onStoppedLeading`. */
 interface CallbackCall {
-  readonly client: Client
+  readonly client: ClientServices
   readonly name: string
   isRunning: boolean
 }
@@ -119,7 +119,7 @@ const currentCall = new AsyncLocalStorage<CallbackCall>()
 
 /** Starts a campaign, which replaces the client's previous one in this election. */
 export function startCampaign(
-  client: Client,
+  client: ClientServices,
   name: string,
   sources: CampaignSources,
   options: CampaignOptions,
@@ -132,7 +132,7 @@ export function startCampaign(
 }
 
 function createCampaignTask(
-  client: Client,
+  client: ClientServices,
   name: string,
   sources: CampaignSources,
   { signal, onStartedLeading, onStoppedLeading, onNewLeader, onError }: CampaignOptions,

@@ -4,7 +4,7 @@
  * backends need no extra command. It is never removed, and expires within 20 s.
  */
 import type { QueueSnapshot } from '../contract.ts'
-import type { Client } from '../core/client.ts'
+import type { ClientServices } from '../core/client-services.ts'
 import type { ResolvedOptions } from '../core/request/options.ts'
 import type { OwnerInfo } from '../core/request/owner-info.ts'
 import { decodeOwnerInfo } from '../core/request/owner-info.ts'
@@ -31,7 +31,7 @@ export interface FailedTerm {
  * in the background, because the next failure replaces a record that is lost.
  */
 export function recordFailedTerm(
-  { dispatcher, metadataEncoder, timing }: Client,
+  { dispatcher, metadataEncoder, timing }: ClientServices,
   { prefix, name, label }: ResolvedOptions,
   { thrown, backoffMs }: { readonly thrown: unknown; readonly backoffMs: number },
 ): void {

@@ -2,7 +2,7 @@
 import type { PollOptions } from '../core/inspect.ts'
 import { inspectQueue, pollQueueSnapshots } from '../core/inspect.ts'
 import type { QueueSnapshot } from '../contract.ts'
-import type { Client } from '../core/client.ts'
+import type { ClientServices } from '../core/client-services.ts'
 import type { OwnerInfo } from '../core/request/owner-info.ts'
 import { decodeOwnerInfo } from '../core/request/owner-info.ts'
 import { withToJson } from '../util/json.ts'
@@ -16,7 +16,7 @@ export interface Leader {
 }
 
 export async function readLeader(
-  client: Client,
+  client: ClientServices,
   name: string,
   queue: string,
 ): Promise<Leader | undefined> {
@@ -25,7 +25,7 @@ export async function readLeader(
 
 /** Yields the current leader, and then each change of the term or of its label. */
 export async function* observeLeader(
-  client: Client,
+  client: ClientServices,
   name: string,
   queue: string,
   options: Omit<PollOptions, 'isWatching'>,

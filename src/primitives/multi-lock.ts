@@ -24,7 +24,7 @@ const MAX_NAME_COUNT = 10_000
 
 /** Acquires exclusive locks on all `names`, or on none of them. */
 export async function acquireAll(
-  scope: LockClientDependencies,
+  dependencies: LockClientDependencies,
   names: readonly string[],
   options: AcquireOptions,
 ): Promise<MultiLease & InternalLease> {
@@ -35,13 +35,13 @@ export async function acquireAll(
       `the list has ${names.length} names; the limit is ${MAX_NAME_COUNT}. Lock them in parts, or use one name for the group`,
     )
   const requests = [...new Set(names)].map((name) =>
-    resolveOptions(name, EXCLUSIVE_LOCK_TYPE, options, scope.defaults),
+    resolveOptions(name, EXCLUSIVE_LOCK_TYPE, options, dependencies.defaults),
   )
   requests.sort(compareByName)
-  if (!traceChannel.hasSubscribers) return acquireSorted(scope, requests)
-  return traceAcquisition(scope.client.log, requests, (trace) =>
+  if (!traceChannel.hasSubscribers) return acquireSorted(dependencies, requests)
+  return traceAcquisition(dependencies.client.log, requests, (trace) =>
     acquireSorted(
-      scope,
+      dependencies,
       requests.map((request) => ({ ...request, trace })),
     ),
   )

@@ -18,11 +18,13 @@ export function acquireLock(
 }
 
 export function createLock(
-  scope: LockClientDependencies,
+  dependencies: LockClientDependencies,
   name: string,
   lockType?: LockType,
 ): Lockable {
-  return createLockable(scope, (options) => acquireLock(scope, name, options, lockType))
+  return createLockable(dependencies, (options) =>
+    acquireLock(dependencies, name, options, lockType),
+  )
 }
 
 /**
@@ -37,15 +39,18 @@ export interface ReadWriteLock {
   writeLock(): Lockable
 }
 
-export function createReadWriteLock(scope: LockClientDependencies, name: string): ReadWriteLock {
+export function createReadWriteLock(
+  dependencies: LockClientDependencies,
+  name: string,
+): ReadWriteLock {
   return {
     readLock() {
       checkArguments(arguments, [], "readLock().run({ wait: '10s' }, fn)")
-      return createLock(scope, name, SHARED_LOCK_TYPE)
+      return createLock(dependencies, name, SHARED_LOCK_TYPE)
     },
     writeLock() {
       checkArguments(arguments, [], "writeLock().run({ wait: '10s' }, fn)")
-      return createLock(scope, name)
+      return createLock(dependencies, name)
     },
   }
 }

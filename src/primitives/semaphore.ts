@@ -33,7 +33,7 @@ const SEMAPHORE_OPTION_NAMES = new Set(['permits', ...ACQUIRE_OPTION_NAMES])
 export interface Semaphore extends Lockable<SemaphoreOptions> {}
 
 export function createSemaphore(
-  scope: LockClientDependencies,
+  dependencies: LockClientDependencies,
   name: string,
   limit: number,
 ): Semaphore {
@@ -45,12 +45,13 @@ export function createSemaphore(
       name,
       singlePermit,
       options,
-      scope.defaults,
+      dependencies.defaults,
       SEMAPHORE_OPTION_NAMES,
     )
-    if (options.permits === undefined) return acquireWithEnclosingLocks(scope.client, request)
+    if (options.permits === undefined)
+      return acquireWithEnclosingLocks(dependencies.client, request)
     const lockType = createSemaphoreLockType(parseCount(options.permits, 'permits', limit), limit)
-    return acquireWithEnclosingLocks(scope.client, { ...request, ...lockType })
+    return acquireWithEnclosingLocks(dependencies.client, { ...request, ...lockType })
   }
-  return createLockable<SemaphoreOptions, LeaseHandle>(scope, acquireLease)
+  return createLockable<SemaphoreOptions, LeaseHandle>(dependencies, acquireLease)
 }

@@ -8,7 +8,7 @@ import type { QueueEntry } from '../../queue/lock-table.ts'
 import { isOwnerless } from '../../queue/lock-table.ts'
 import type { LogOp } from './log-line.ts'
 import { isInstanceId } from './log-line.ts'
-import type { Log } from './segment-log.ts'
+import type { SegmentLog } from './segment-log.ts'
 import type { Peers } from './peers.ts'
 import { haveChildrenExited } from './processes.ts'
 import type { Replica } from './replica.ts'
@@ -27,7 +27,7 @@ const DETACHED_POLL_MS = 200
 /** The resources of an open store. Created on first use, and again if the directory is removed. */
 export interface OpenStore {
   readonly instanceId: string
-  readonly log: Log
+  readonly log: SegmentLog
   readonly peers: Peers
 }
 

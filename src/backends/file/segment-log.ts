@@ -135,7 +135,7 @@ export class UnconfirmedRebootError extends BackendError {
   }
 }
 
-export class Log {
+export class SegmentLog {
   readonly #directory: string
   readonly #fileModes: FileModes
   readonly #instanceId: string

@@ -112,11 +112,11 @@ export const jobTrigger: CliCommand = defineCommand({
     operate(values.url, name, async (locks) => {
       const { reason, follow, 'scheduled-at': scheduledAt } = values
       const { wait = follow ? Infinity : DEFAULT_TRIGGER_WAIT_MS } = values
-      const scope = getDependencies(locks)
+      const dependencies = getDependencies(locks)
       const signal = wait > MAX_TIMER_MS ? undefined : AbortSignal.timeout(Math.ceil(wait))
       // An outage must not outlast a short --wait.
-      if (signal) onAbort(signal, () => scope.client.retrier.stop())
-      const trigger = await triggerJob(scope, name, { reason, scheduledAt }).catch(nameFlag)
+      if (signal) onAbort(signal, () => dependencies.client.retrier.stop())
+      const trigger = await triggerJob(dependencies, name, { reason, scheduledAt }).catch(nameFlag)
       const limit = signal ? ` up to ${formatDuration(wait)}` : ''
       const goal = follow ? 'its outcome' : 'a replica to start it'
       const notice = setTimeout(
@@ -126,7 +126,7 @@ export const jobTrigger: CliCommand = defineCommand({
       let progress: TriggerProgress = { stage: 'pending' }
       let unfinishedCode: number = EXIT_CODE.lockHeld
       try {
-        for await (progress of followTrigger(scope, name, trigger, signal))
+        for await (progress of followTrigger(dependencies, name, trigger, signal))
           if (progress.stage !== 'pending' && (progress.stage !== 'started' || !follow)) break
       } catch (error) {
         logInfo(`the trigger is stored, but cannot be followed: ${getErrorMessage(error)}`)

@@ -4,7 +4,7 @@
  * - **Batching.** The commands of one tick are sent together.
  * - **Flow control.** An adaptive window limits the commands in flight. The rest is queued by
  *   {@link Priority}.
- * - **Timeouts.** One watchdog timer applies `progress-tracker.ts` and `reset-policy.ts` to all
+ * - **Timeouts.** One timer applies `progress-tracker.ts` and `reset-policy.ts` to all
  *   commands.
  * - **Resending.** A command whose connection ends is resent, unless it fails twice in quick
  *   succession or runs out of time. It keeps its owner token, which makes the retry idempotent.
@@ -52,7 +52,7 @@ import { ShardBreaker } from './shard-breaker.ts'
  * start while this process creates more commands. With 64 names, that is 1.6 times as fast.
  */
 const EAGER_BATCH_SIZE = 32
-/** The watchdog pauses for a millisecond per this many calls in flight, which bounds its CPU use. */
+/** The timeout check pauses for a millisecond per this many calls in flight, which bounds its CPU use. */
 const WATCHED_CALLS_PER_MS = 20
 /** The sequential requests that `Backend.diagnose` may need. MySQL has the most, about 25. */
 const DIAGNOSE_ROUND_TRIPS = 40
@@ -212,9 +212,9 @@ export class Dispatcher {
   #closedError: BackendError | undefined
   #isFlushScheduled = false
   #isBackgroundsTurn = false
-  #watchdog: TimerHandle | undefined
-  #watchdogAt: TimeoutInstant = NEVER
-  #watchdogPausedUntil: TimeoutInstant = DISTANT_PAST
+  #timeoutTimer: TimerHandle | undefined
+  #timeoutCheckAt: TimeoutInstant = NEVER
+  #timeoutCheckPausedUntil: TimeoutInstant = DISTANT_PAST
 
   constructor(backend: Backend, timing: Timing, log: Log, limits: DispatcherLimits) {
     this.#backend = backend
@@ -508,7 +508,7 @@ export class Dispatcher {
       return call
     }
     call.backlogNode = this.#backlog.push(call)
-    this.#scheduleWatchdog(addMs(submittedAt, MIN_SILENCE_MS))
+    this.#scheduleTimeoutCheck(addMs(submittedAt, MIN_SILENCE_MS))
     if (!isBlocked) this.#enqueue(call)
     return call
   }
@@ -614,7 +614,7 @@ export class Dispatcher {
       call.aheadCount = this.#inFlight.size
       call.inFlightNode = this.#inFlight.push(call)
       const timeoutAt = addMs(call.record.progressAt, this.#getTimeoutMs(call))
-      this.#scheduleWatchdog(earliest(addMs(now, MIN_SILENCE_MS), timeoutAt))
+      this.#scheduleTimeoutCheck(earliest(addMs(now, MIN_SILENCE_MS), timeoutAt))
       if (this.#closedError) {
         this.#observe(call, Promise.reject(this.#closedError))
         continue
@@ -712,7 +712,7 @@ export class Dispatcher {
     this.#outage = { cause, until: addMs(now, 2 * this.#limits.requestTimeoutMs) }
   }
 
-  // Watchdog
+  // Timeouts
 
   #getTimeoutMs(call: PendingCall): number {
     return call.handler.timeoutMs ?? this.#limits.requestTimeoutMs
@@ -722,27 +722,27 @@ export class Dispatcher {
     return call.handler.withinMs ?? this.#getTimeoutMs(call)
   }
 
-  #scheduleWatchdog(dueAt: TimeoutInstant): void {
-    const at = latest(dueAt, this.#watchdogPausedUntil)
-    if (at >= this.#watchdogAt) return
-    this.#watchdog?.cancel()
-    this.#watchdogAt = at
-    this.#watchdog = this.#timing.timeouts.scheduleAt(at, () => this.#runWatchdog())
+  #scheduleTimeoutCheck(dueAt: TimeoutInstant): void {
+    const at = latest(dueAt, this.#timeoutCheckPausedUntil)
+    if (at >= this.#timeoutCheckAt) return
+    this.#timeoutTimer?.cancel()
+    this.#timeoutCheckAt = at
+    this.#timeoutTimer = this.#timing.timeouts.scheduleAt(at, () => this.#checkTimeouts())
   }
 
   /** Visits only the calls in flight and the head of the backlog. */
-  #runWatchdog(): void {
+  #checkTimeouts(): void {
     const now = this.#timing.timeouts.now()
-    this.#watchdogAt = NEVER
+    this.#timeoutCheckAt = NEVER
     const pauseMs = Math.floor(this.#inFlight.size / WATCHED_CALLS_PER_MS)
-    this.#watchdogPausedUntil = addMs(now, Math.min(pauseMs, MIN_SILENCE_MS))
+    this.#timeoutCheckPausedUntil = addMs(now, Math.min(pauseMs, MIN_SILENCE_MS))
     this.#progress.applyRecentProgress(
       this.#inFlight,
       this.#backend.getActivity?.()?.slowReply,
       now,
     )
     if (this.#inFlight.size + this.#backlog.size === 0) return
-    this.#scheduleWatchdog(addMs(now, MIN_SILENCE_MS))
+    this.#scheduleTimeoutCheck(addMs(now, MIN_SILENCE_MS))
     this.#resetIfSilent(now)
     const timedOut = [...this.#expireInFlight(now), ...this.#expireBacklog(now)]
     this.#pingIfSilent(now)
@@ -752,9 +752,9 @@ export class Dispatcher {
     for (const call of timedOut) call.handler.onTimeout()
   }
 
-  /** Whether `at` has been reached. If not, makes sure that the watchdog runs then. */
+  /** Whether `at` has been reached. If not, makes sure that the timeout check runs then. */
   #isDue(at: TimeoutInstant, now: TimeoutInstant): boolean {
-    if (at > now) this.#scheduleWatchdog(at)
+    if (at > now) this.#scheduleTimeoutCheck(at)
     return at <= now
   }
 
@@ -814,7 +814,7 @@ export class Dispatcher {
       priority: 'urgent',
       // A dead connection must be replaced in time for the most urgent renewal.
       withinMs: this.#queues.renewal.first?.value.handler.timeoutMs,
-      onResult: () => this.#scheduleWatchdog(now),
+      onResult: () => this.#scheduleTimeoutCheck(now),
       // The queued calls report a failure to their callers.
       onError() {},
       onTimeout() {},

@@ -201,7 +201,7 @@ export class ProgressTracker {
     return silenceMs < Math.max(msBetween(call.submittedAt, now) / 2, this.#normalSilenceMs)
   }
 
-  // Questions of the watchdog
+  // Questions of the timeout check
 
   /** Returns the last progress for a command in flight that is allowed `limitMs` without any. */
   getProgressWithin(call: CallRecord, limitMs: number): TimeoutInstant {

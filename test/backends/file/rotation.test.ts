@@ -18,7 +18,7 @@ import { encodeLine } from '../../../src/backends/file/log-line.ts'
 import type { LogOp } from '../../../src/backends/file/log-line.ts'
 import type { FileClock } from '../../../src/backends/file/clock.ts'
 import type { LogEvents } from '../../../src/backends/file/segment-log.ts'
-import { Log } from '../../../src/backends/file/segment-log.ts'
+import { SegmentLog } from '../../../src/backends/file/segment-log.ts'
 import type { Replica } from '../../../src/backends/file/replica.ts'
 import { prepareDirectory } from '../../../src/backends/file/directory.ts'
 import type { FakeClock } from './helpers/fake-clock.ts'
@@ -29,19 +29,19 @@ const NO_EVENTS: LogEvents = { onLineApplied: () => {}, onSegmentsSkipped: () =>
 interface LogDirectory {
   readonly directory: string
   readonly clock: FakeClock
-  open(instance: string, events?: Partial<LogEvents>, clock?: FileClock): Log
+  open(instance: string, events?: Partial<LogEvents>, clock?: FileClock): SegmentLog
 }
 
 function createLogDirectory(): LogDirectory & Disposable {
   const directory = mkdtempSync(join(tmpdir(), 'holdfast-'))
   const modes = prepareDirectory(directory, false, 's')
   const clock = fakeClock()
-  const logs: Log[] = []
+  const logs: SegmentLog[] = []
   return {
     directory,
     clock,
     open: (instance, events = {}, logClock = clock) => {
-      const log = new Log(directory, modes, instance, logClock, { ...NO_EVENTS, ...events })
+      const log = new SegmentLog(directory, modes, instance, logClock, { ...NO_EVENTS, ...events })
       logs.push(log)
       return log
     },
@@ -75,7 +75,7 @@ const listSegments = (directory: string): number[] =>
     .map(Number)
     .sort((a, b) => a - b)
 const toPlainState = (replica: Replica): unknown => JSON.parse(JSON.stringify(replica.dump()))
-const getState = (log: Log): unknown => toPlainState(log.replica)
+const getState = (log: SegmentLog): unknown => toPlainState(log.replica)
 
 test('a line after a seal is ignored, and is written again in the next segment', () => {
   using store = createLogDirectory()

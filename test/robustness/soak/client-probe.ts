@@ -3,7 +3,7 @@ import { readdirSync } from 'node:fs'
 import { Session } from 'node:inspector/promises'
 import { setImmediate } from 'node:timers/promises'
 import { getHeapSpaceStatistics, queryObjects } from 'node:v8'
-import type { Client } from '../../../src/core/client.ts'
+import type { ClientServices } from '../../../src/core/client-services.ts'
 import type { Locks } from '../../../src/index.ts'
 import type { Readings } from './verdict.ts'
 
@@ -26,7 +26,7 @@ export class ClientProbe {
 
   /** @param locks - A client that has already connected. */
   static async attach(locks: Locks): Promise<ClientProbe> {
-    const { timing, dispatcher } = await readPrivateField<Client>(locks, '#client')
+    const { timing, dispatcher } = await readPrivateField<ClientServices>(locks, '#client')
     const timerQueues = [
       await readPrivateField<{ size: number }>(timing.leaseTimers, '#callbacks'),
       await readPrivateField<{ size: number }>(timing.timeouts, '#callbacks'),

@@ -43,12 +43,12 @@ export interface ClientLimits extends DispatcherLimits {
 
 /** Features that observe the core. They are passed in, because the core does not import them. */
 export interface ClientHooks {
-  watchSlowAcquire(client: Client, acquisition: Acquisition): TimerHandle
-  watchReleaseRequests(client: Client, lease: LeaseHandle): void
+  watchSlowAcquire(client: ClientServices, acquisition: Acquisition): TimerHandle
+  watchReleaseRequests(client: ClientServices, lease: LeaseHandle): void
 }
 
 /** The services on which primitives and administrative commands are built. */
-export interface Client {
+export interface ClientServices {
   /** Describes the backend. To use it, go through `dispatcher`. */
   readonly backend: {
     readonly kind: string
@@ -73,13 +73,13 @@ export interface Client {
   wakeSuccessors(lease: InternalLease): void
 }
 
-export function createClient(
+export function createClientServices(
   backend: PartlyListedBackend,
   runtime: Runtime,
   limits: ClientLimits,
   hooks: ClientHooks,
   log: Log,
-): Client {
+): ClientServices {
   const { requestTimeoutMs, waiterTtlMs, claimTimeoutMs, graceMs } = limits
   const policy = resolvePolicy(backend.policy)
   const description = {
@@ -162,7 +162,7 @@ export function createClient(
       claimTimeoutMs,
     },
   }
-  const client: Client = {
+  const client: ClientServices = {
     backend: description,
     limits,
     timing,
