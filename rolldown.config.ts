@@ -8,13 +8,12 @@
  *
  * Users read `node_modules` when debugging, so only the dashboard page is minified.
  */
+
 import { mkdirSync, readFileSync, writeFileSync } from 'node:fs'
 import { dirname, join } from 'node:path'
-import type { Plugin } from 'rolldown'
-import { build, defineConfig } from 'rolldown'
+import { build, defineConfig, type Plugin } from 'rolldown'
 import { dts } from 'rolldown-plugin-dts'
-import type { Replacement } from './tools/checked-replacer.ts'
-import { CheckedReplacer } from './tools/checked-replacer.ts'
+import { CheckedReplacer, type Replacement } from './tools/checked-replacer.ts'
 import { generateManPage } from './tools/docs/manual.ts'
 
 const { exports } = JSON.parse(readFileSync('package.json', 'utf8')) as {

@@ -27,7 +27,7 @@
  * the results of each measured server in bench/results/ and in the documentation, and keeps those
  * of the other servers. It does not apply to `start`.
  */
-import { findSyncguardVersion, readPinnedVersions } from './peers/shared/packages.ts'
+
 import { parseScriptArgs } from '../test/harness/processes/parse-script-args.ts'
 import { RedisServer } from '../test/harness/servers/redis.ts'
 import { installPackages } from '../tools/packages.mjs'
@@ -37,12 +37,11 @@ import { runGrowth } from './growth/command.ts'
 import { writeGrowthPage } from './growth/page.ts'
 import { runJobs } from './jobs/command.ts'
 import { writeJobsPage } from './jobs/page.ts'
-import { RIVALS, measureContention } from './lib/contention.ts'
 import { formatContentionTable, writeContentionPage } from './lib/contention-page.ts'
+import { RIVALS, measureContention } from './lib/contention.ts'
 import { cpuOfServers } from './lib/cpu.ts'
 import { hasGo } from './lib/go.ts'
-import type { Group } from './lib/groups.ts'
-import { GO_MUTEX, GROUPS, REDISSON } from './lib/groups.ts'
+import { GO_MUTEX, type Group, GROUPS, REDISSON } from './lib/groups.ts'
 import { home } from './lib/home.ts'
 import { getLatency } from './lib/latency.ts'
 import {
@@ -53,15 +52,13 @@ import {
   replaceRows,
   updatePage,
 } from './lib/page.ts'
-import type { Worker } from './lib/processes.ts'
-import { median } from './lib/processes.ts'
-import type { Schedule } from './lib/rounds.ts'
-import { runRounds } from './lib/rounds.ts'
-import { MAX_LOAD, measureScale } from './lib/scale.ts'
+import { median, type Worker } from './lib/processes.ts'
+import { runRounds, type Schedule } from './lib/rounds.ts'
 import { formatScaleTable, writeScalePage } from './lib/scale-page.ts'
-import type { Workers } from './lib/servers.ts'
-import { MACHINE, isAvailable, isInstalled, withServers } from './lib/servers.ts'
+import { MAX_LOAD, measureScale } from './lib/scale.ts'
+import { isAvailable, isInstalled, MACHINE, withServers, type Workers } from './lib/servers.ts'
 import { onOneMachine, onRedis, starts } from './lib/starts.ts'
+import { findSyncguardVersion, readPinnedVersions } from './peers/shared/packages.ts'
 import { measureService } from './service/measure.ts'
 import { formatServiceSections, writeServicePages } from './service/page.ts'
 import type { Cost } from './worker.ts'

@@ -1,15 +1,12 @@
 /** A benchmark worker: `worker.ts <group> <contestant> <location>`. main.ts sends it jobs. */
+
 import { setImmediate as nextLoopIteration, setTimeout as sleep } from 'node:timers/promises'
-import type { Locker, Open, Location } from './peers/shared/speed.ts'
-import type { Shape } from './growth/workload.ts'
-import { Fleet } from './growth/workload.ts'
-import type { Group } from './lib/groups.ts'
-import { GROUPS } from './lib/groups.ts'
-import type { Loop } from './lib/loop.ts'
-import { runLoop } from './lib/loop.ts'
+import { Fleet, type Shape } from './growth/workload.ts'
+import { type Group, GROUPS } from './lib/groups.ts'
+import { type Loop, runLoop } from './lib/loop.ts'
 import { median, serveJobs } from './lib/processes.ts'
-import type { ServiceJob } from './service/workload.ts'
-import { serveArrivals } from './service/workload.ts'
+import type { Locker, Open, Location } from './peers/shared/speed.ts'
+import { serveArrivals, type ServiceJob } from './service/workload.ts'
 
 const [group, name = '', location = ''] = process.argv.slice(2)
 const contestants: Readonly<Record<string, Open>> = GROUPS[group as Group]

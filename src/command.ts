@@ -1,6 +1,6 @@
 /** Helpers for code that handles any backend `Command`, as defined in contract.ts. */
-import type { Command, LockRequest, RequestRef } from './contract.ts'
-import { MAX_CAPACITY } from './contract.ts'
+
+import { type Command, type LockRequest, MAX_CAPACITY, type RequestRef } from './contract.ts'
 import { BackendError } from './errors/errors.ts'
 
 /** Returns the name of the queue that a command targets. */

@@ -5,6 +5,7 @@
  * This reads text, and not a syntax tree. The sources are formatted, so an import statement starts
  * its line.
  */
+
 import { globSync, readFileSync } from 'node:fs'
 import { dirname, join, normalize } from 'node:path/posix'
 import { expect, test } from 'vitest'

@@ -1,4 +1,5 @@
 /** Runs rolldown.config.ts, and writes the files that have changed. */
+
 import { join } from 'node:path'
 import { build } from 'rolldown'
 import { loadConfig } from 'rolldown/config'

@@ -3,6 +3,7 @@
  * each is preceded by a comment with its replacement: `<!-- on npm: … -->`. This script applies the
  * replacements. Run it once, then delete it and its test in test/docs/release.test.ts.
  */
+
 import { execFileSync } from 'node:child_process'
 import { globSync, readFileSync, writeFileSync } from 'node:fs'
 

@@ -9,6 +9,7 @@
  *                               tmux, Chromium and Redis, and takes two minutes
  *   npm run generate demo       docs/images/demo.svg, from a run of the demo
  */
+
 import { execFileSync } from 'node:child_process'
 import { writeFileSync } from 'node:fs'
 import { parseScriptArgs } from '../test/harness/processes/parse-script-args.ts'

@@ -1,4 +1,5 @@
 /** Decides when a row of tools/matrix.mjs runs, and records each attempt. */
+
 import { execFileSync } from 'node:child_process'
 import { randomInt } from 'node:crypto'
 import { createSocket } from 'node:dgram'

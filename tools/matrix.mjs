@@ -20,6 +20,7 @@
  * Rows use the current servers of tools/servers.mjs unless they name another one. A row is
  * incomplete, and fails the run, if a server, a package or a program is missing.
  */
+
 import { execFileSync, spawn, spawnSync } from 'node:child_process'
 import { once } from 'node:events'
 import { globSync, mkdtempSync, writeFileSync } from 'node:fs'

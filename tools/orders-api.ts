@@ -4,6 +4,7 @@
  * The servers belong to a detached copy of this script, so that Ctrl-C does not stop them while the
  * service still drains. That copy removes them when the service has exited.
  */
+
 import { fork } from 'node:child_process'
 import { once } from 'node:events'
 import { DatabaseServer, POSTGRES } from '../test/harness/servers/database.ts'

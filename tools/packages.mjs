@@ -4,6 +4,7 @@
  *
  *   node tools/packages.mjs checks site
  */
+
 import { once } from 'node:events'
 import {
   cpSync,

@@ -5,6 +5,7 @@
  * This is the `prepare` script of the workspace, whose manifest is not published. In the root's
  * manifest, it would make npm warn each user of the tarball about an install script.
  */
+
 import { execSync } from 'node:child_process'
 
 // After `npm ci`, each command that needs the build starts it.

@@ -1,4 +1,5 @@
 /** Compiles etcd's messages to TypeScript. Needs the package tools/deps/checks. */
+
 import { execSync } from 'node:child_process'
 import { delimiter, resolve } from 'node:path'
 

@@ -6,6 +6,7 @@
  *
  *   POSTGRES=$(npm run -s servers postgres-12) npx vitest run test/backends/postgres
  */
+
 import { execFile, spawnSync } from 'node:child_process'
 import { existsSync, globSync, mkdirSync, rmSync, symlinkSync, writeFileSync } from 'node:fs'
 import { homedir } from 'node:os'

@@ -15,6 +15,7 @@
  * Other arguments go to vitest: `npm test -- -t 'a holder'`, or `npm run test:all test/cli`.
  * vitest.config.ts defines the projects.
  */
+
 import { spawn, spawnSync } from 'node:child_process'
 import { mkdtempSync, readFileSync, rmSync } from 'node:fs'
 import { availableParallelism, constants, setPriority, tmpdir } from 'node:os'

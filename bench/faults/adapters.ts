@@ -3,9 +3,17 @@
  * databases. The other libraries are in bench/peers/. Each adapter loads its own packages, so that
  * a worker starts quickly.
  */
+
 import type { Lease } from '../../src/index.ts'
-import type { Adapter, Held, Location } from '../peers/shared/faults.ts'
-import { NAME, TTL_MS, fenceOnServer, formatHosts } from '../peers/shared/faults.ts'
+import {
+  type Adapter,
+  fenceOnServer,
+  formatHosts,
+  type Held,
+  type Location,
+  NAME,
+  TTL_MS,
+} from '../peers/shared/faults.ts'
 
 export function holdfast(
   getUrl: (hosts: string, location: Location) => string,

@@ -1,4 +1,5 @@
 /** Counts the stale writes of one round, and decides whether the data stayed correct. */
+
 import type { Resource } from './resource.ts'
 
 /** What happened to the data, from the best outcome to the worst. */

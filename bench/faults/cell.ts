@@ -2,27 +2,24 @@
  * One cell of the comparison: two processes contend for a lock while a fault hits the holder or the
  * server.
  */
+
 import { once } from 'node:events'
 import { mkdtempSync, rmSync } from 'node:fs'
-import type { AddressInfo } from 'node:net'
-import { createServer } from 'node:net'
+import { type AddressInfo, createServer } from 'node:net'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { createInterface } from 'node:readline'
 import { setTimeout as sleep } from 'node:timers/promises'
+import { DATA_LOSS_CHECK_INTERVAL_MS } from '../../src/contract.ts'
 import { hostNow } from '../../test/harness/clocks/host-clock.ts'
 import { SETUP_ENV, WorkerProcess } from '../../test/harness/processes/worker-process.ts'
 import { ProxyGroup } from '../../test/harness/proxies/tcp-proxy.ts'
-import { DATA_LOSS_CHECK_INTERVAL_MS } from '../../src/contract.ts'
 import { TTL_MS } from '../peers/shared/faults.ts'
-import type { Round } from './analyze-round.ts'
-import { analyzeRound } from './analyze-round.ts'
+import { analyzeRound, type Round } from './analyze-round.ts'
 import { FAULTS } from './faults.ts'
 import { LOCKS } from './locks.ts'
-import type { Report } from './resource.ts'
-import { Resource } from './resource.ts'
-import type { Servers } from './servers.ts'
-import { SERVERS } from './servers.ts'
+import { type Report, Resource } from './resource.ts'
+import { type Servers, SERVERS } from './servers.ts'
 import type { Setup } from './worker.ts'
 
 /** How long a round watches a holder whose checks keep passing. Any lease expires within it. */

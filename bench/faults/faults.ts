@@ -1,9 +1,9 @@
 /** The faults of `npm run compare`. Each hits right after A's grant, its worst moment. */
+
 import type { WorkerProcess } from '../../test/harness/processes/worker-process.ts'
 import type { ProxyGroup } from '../../test/harness/proxies/tcp-proxy.ts'
 import { TTL_MS } from '../peers/shared/faults.ts'
-import type { ServerName, Servers, Topology } from './servers.ts'
-import { SERVERS } from './servers.ts'
+import { type ServerName, type Servers, SERVERS, type Topology } from './servers.ts'
 
 const HOUR_MS = 3_600_000
 /** The duration of a pause or a partition. Every lease expires within it. */

@@ -2,11 +2,12 @@
  * The configurations that `npm run compare` measures. Each package has one with the strongest check
  * that its documentation describes. If it recommends a weaker check, that has a second one.
  */
+
 import * as etcd3 from '../peers/etcd3.ts'
 import * as properLockfile from '../peers/proper-lockfile.ts'
 import * as redisSemaphore from '../peers/redis-semaphore.ts'
-import * as redlock from '../peers/redlock.ts'
 import * as redlockUniversal from '../peers/redlock-universal.ts'
+import * as redlock from '../peers/redlock.ts'
 import type { Adapter } from '../peers/shared/faults.ts'
 import * as syncguard from '../peers/syncguard.ts'
 import * as verrou from '../peers/verrou.ts'

@@ -17,6 +17,7 @@
  * Starts its own servers: Redis, PostgreSQL, MariaDB, etcd and MongoDB (which
  * `npm run servers` installs). Ctrl-C stops all of them.
  */
+
 import { spawnSync } from 'node:child_process'
 import { once } from 'node:events'
 import { chmodSync, existsSync, mkdtempSync, readFileSync, rmSync, writeFileSync } from 'node:fs'
@@ -25,15 +26,14 @@ import { join } from 'node:path'
 import { monitorEventLoopDelay } from 'node:perf_hooks'
 import { setTimeout as sleep } from 'node:timers/promises'
 import { FakeClock } from '../../test/harness/clocks/fake-clock.ts'
-import { findSyncguardVersion, readPinnedVersions } from '../peers/shared/packages.ts'
 import { parseScriptArgs } from '../../test/harness/processes/parse-script-args.ts'
 import { installPackages } from '../../tools/packages.mjs'
+import { findSyncguardVersion, readPinnedVersions } from '../peers/shared/packages.ts'
 import type { Round } from './analyze-round.ts'
 import { runRound } from './cell.ts'
 import { FAULTS, isApplicable } from './faults.ts'
 import { LOCKS } from './locks.ts'
-import type { Results } from './page.ts'
-import { cellName, formatCell, readResults, writePages } from './page.ts'
+import { cellName, formatCell, readResults, type Results, writePages } from './page.ts'
 import { PROGRAMS } from './servers.ts'
 
 /** The tolerated event loop delay. All connections are proxied here, so more could skew results. */

@@ -1,10 +1,9 @@
 /** Generates the comparison page and its images from the results of `npm run compare`. */
+
 import { readFileSync, writeFileSync } from 'node:fs'
-import type { Round } from './analyze-round.ts'
-import { OUTCOMES } from './analyze-round.ts'
+import { OUTCOMES, type Round } from './analyze-round.ts'
 import { FAULTS, isApplicable } from './faults.ts'
-import type { Lock } from './locks.ts'
-import { LOCKS } from './locks.ts'
+import { type Lock, LOCKS } from './locks.ts'
 import { PHONE, WIDE, frozenPicture } from './picture.ts'
 
 export interface Results {

@@ -1,4 +1,5 @@
 /** Draws the results of `npm run compare` for the fault that pauses the holder. */
+
 import type { Round } from './analyze-round.ts'
 import { LOCKS } from './locks.ts'
 

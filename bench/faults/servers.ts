@@ -1,22 +1,24 @@
 /** The servers for `npm run compare` and their faults. All persist acknowledged writes. */
+
 import { readdirSync, rmSync } from 'node:fs'
 import { join } from 'node:path'
 import { Redis } from 'ioredis'
 import { MongoClient } from 'mongodb'
-import { commandMongodb, queryMysql, queryPostgres } from '../../test/harness/servers/admin.ts'
-import { ETCD, REDIS_SERVER } from '../../test/harness/servers/binaries.ts'
 import { FakeClock } from '../../test/harness/clocks/fake-clock.ts'
 import { eventually } from '../../test/harness/clocks/host-clock.ts'
-import type { ServerSpec } from '../../test/harness/servers/database.ts'
+import { TcpProxy } from '../../test/harness/proxies/tcp-proxy.ts'
+import { commandMongodb, queryMysql, queryPostgres } from '../../test/harness/servers/admin.ts'
+import { ETCD, REDIS_SERVER } from '../../test/harness/servers/binaries.ts'
 import {
   DatabaseServer,
+  initiateReplicaSet,
   MARIADB,
   MONGODB,
   MONGODB_MEMBER,
   POSTGRES,
+  type ServerSpec,
   withArgs,
   withFakeClock,
-  initiateReplicaSet,
 } from '../../test/harness/servers/database.ts'
 import { waitForLeader } from '../../test/harness/servers/etcd-leader.ts'
 import { Etcd } from '../../test/harness/servers/etcd.ts'
@@ -24,7 +26,6 @@ import { startMariadb } from '../../test/harness/servers/mariadb.ts'
 import { sendCommand } from '../../test/harness/servers/redis-groups.ts'
 import { RedisServer } from '../../test/harness/servers/redis.ts'
 import { startPostgresStandby } from '../../test/harness/servers/replication.ts'
-import { TcpProxy } from '../../test/harness/proxies/tcp-proxy.ts'
 
 export interface Servers {
   readonly ports: readonly number[]

@@ -2,6 +2,7 @@
  * A worker process of `npm run compare`. It acquires the lock once, and then checks it and writes
  * in a loop. It never releases, because its slow write may still be in progress.
  */
+
 import { flushCompileCache } from 'node:module'
 import { connect } from 'node:net'
 import { setTimeout as sleep } from 'node:timers/promises'

@@ -1,10 +1,10 @@
 /** The first release of holdfast, built as it was published, so that its CLI starts as fast. */
+
 import { execFileSync } from 'node:child_process'
 import { mkdirSync, symlinkSync } from 'node:fs'
 import { join } from 'node:path'
 import { BASELINE_COMMIT, extractSource } from '../../test/harness/baseline.ts'
-import type { Build } from '../../test/harness/costs/stage.ts'
-import { CURRENT_BUILD } from '../../test/harness/costs/stage.ts'
+import { type Build, CURRENT_BUILD } from '../../test/harness/costs/stage.ts'
 
 /** Builds the first release in a new folder. */
 export function buildRelease(folder: string): Build {

@@ -13,11 +13,10 @@
  * `--quick` measures only the usual size, and briefly, which only shows that it works. `--write`
  * replaces the measured results in bench/results/ and in the tables, and keeps the others.
  */
+
 import { join } from 'node:path'
-import type { FeatureName } from '../../test/harness/costs/features.ts'
-import { FEATURES, listFeatures } from '../../test/harness/costs/features.ts'
-import type { ServerKind } from '../../test/harness/costs/servers.ts'
-import { METERED_SERVERS, SERVER_KINDS } from '../../test/harness/costs/servers.ts'
+import { type FeatureName, FEATURES, listFeatures } from '../../test/harness/costs/features.ts'
+import { METERED_SERVERS, SERVER_KINDS, type ServerKind } from '../../test/harness/costs/servers.ts'
 import { parseScriptArgs } from '../../test/harness/processes/parse-script-args.ts'
 import { installPackages } from '../../tools/packages.mjs'
 import { refuse, select } from '../lib/arguments.ts'

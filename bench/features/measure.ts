@@ -1,13 +1,20 @@
 /** Measures one feature on one server: holdfast, its first release and a peer, in turns. */
-import type { Feature, Prepare } from '../../test/harness/costs/feature.ts'
-import { getSizes } from '../../test/harness/costs/feature.ts'
-import type { FeatureName } from '../../test/harness/costs/features.ts'
-import { FEATURES } from '../../test/harness/costs/features.ts'
-import type { Costs } from '../../test/harness/costs/sample-costs.ts'
-import { getLeastCosts, measureCpuMs, sampleCosts } from '../../test/harness/costs/sample-costs.ts'
+
+import { type Feature, getSizes, type Prepare } from '../../test/harness/costs/feature.ts'
+import { type FeatureName, FEATURES } from '../../test/harness/costs/features.ts'
+import {
+  type Costs,
+  getLeastCosts,
+  measureCpuMs,
+  sampleCosts,
+} from '../../test/harness/costs/sample-costs.ts'
 import type { MeteredServer } from '../../test/harness/costs/servers.ts'
-import type { Build, StageOptions } from '../../test/harness/costs/stage.ts'
-import { CURRENT_BUILD, Stage } from '../../test/harness/costs/stage.ts'
+import {
+  type Build,
+  CURRENT_BUILD,
+  Stage,
+  type StageOptions,
+} from '../../test/harness/costs/stage.ts'
 import { Testbed } from '../../test/harness/costs/testbed.ts'
 import { bounded } from '../lib/rounds.ts'
 import type { Peer } from './peers.ts'

@@ -1,4 +1,5 @@
 /** Formats the results of the benchmark of features, and writes them into its page. */
+
 import { FEATURES, listFeatures } from '../../test/harness/costs/features.ts'
 import type { Costs } from '../../test/harness/costs/sample-costs.ts'
 import { formatHead, formatRow, mergeResults, updatePage } from '../lib/page.ts'

@@ -1,4 +1,5 @@
 /** What a user would pick in place of each feature. */
+
 import { writeFileSync } from 'node:fs'
 import { join } from 'node:path'
 import type { Prepare } from '../../test/harness/costs/feature.ts'

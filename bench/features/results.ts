@@ -1,4 +1,5 @@
 /** The results of the benchmark of features, as bench/results/features.json stores them. */
+
 import type { FeatureName } from '../../test/harness/costs/features.ts'
 import type { Costs } from '../../test/harness/costs/sample-costs.ts'
 import type { ServerKind } from '../../test/harness/costs/servers.ts'

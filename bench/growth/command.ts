@@ -16,6 +16,7 @@
  * replaces the measured parts in bench/results/ and in the documentation, and keeps the others.
  * `--simulated` only prints the goodput of the defaults on simulated time, and needs no server.
  */
+
 import { join } from 'node:path'
 import { parseScriptArgs } from '../../test/harness/processes/parse-script-args.ts'
 import { installPackages } from '../../tools/packages.mjs'

@@ -1,4 +1,5 @@
 /** Measures the server's CPU time and the rate of one busy lock, while one quantity grows. */
+
 import { setTimeout as sleep } from 'node:timers/promises'
 import { hostNow } from '../../test/harness/clocks/host-clock.ts'
 import { cpuOfServers } from '../lib/cpu.ts'
@@ -7,8 +8,7 @@ import type { Group } from '../lib/groups.ts'
 import type { Worker } from '../lib/processes.ts'
 import { bounded } from '../lib/rounds.ts'
 import { MACHINE, withServers } from '../lib/servers.ts'
-import type { CostPart, Dimension } from './dimensions.ts'
-import { DIMENSIONS } from './dimensions.ts'
+import { type CostPart, type Dimension, DIMENSIONS } from './dimensions.ts'
 import type { CostPoint, Series, Sweep } from './results.ts'
 import type { Outcomes, Shape } from './workload.ts'
 

@@ -1,4 +1,5 @@
 /** The parts and sizes that the growth benchmark measures. */
+
 import type { Group } from '../lib/groups.ts'
 import type { Shape } from './workload.ts'
 

@@ -1,4 +1,5 @@
 /** Offers one lock more calls than it can serve, and counts those that it still serves. */
+
 import { randomUUID } from 'node:crypto'
 import { hostNow } from '../../test/harness/clocks/host-clock.ts'
 import { checkExclusion } from '../lib/exclusion.ts'
@@ -6,16 +7,18 @@ import type { Group } from '../lib/groups.ts'
 import { getLatency } from '../lib/latency.ts'
 import { getReleaseModule } from '../lib/release.ts'
 import { bounded } from '../lib/rounds.ts'
-import type { Workers } from '../lib/servers.ts'
-import { MACHINE, withServers } from '../lib/servers.ts'
+import { MACHINE, withServers, type Workers } from '../lib/servers.ts'
 import type { Location, LockerOptions } from '../peers/shared/speed.ts'
 import { planArrivals } from '../service/workload.ts'
 import { ReplicaPool } from './replica-pool.ts'
 import type { ReplicasSetup } from './replicas.ts'
-import type { GoodputFigures, GoodputPoint, GoodputSweep } from './results.ts'
-import { summarizeGoodput } from './results.ts'
-import type { Run } from './scenarios.ts'
-import { DEADLINE_MS, LAYOUTS, LOADS, planRuns } from './scenarios.ts'
+import {
+  type GoodputFigures,
+  type GoodputPoint,
+  type GoodputSweep,
+  summarizeGoodput,
+} from './results.ts'
+import { DEADLINE_MS, LAYOUTS, LOADS, planRuns, type Run } from './scenarios.ts'
 import type { OfferOutcomes } from './workload.ts'
 
 const LATENCY_US = 5000

@@ -1,4 +1,5 @@
 /** Formats the results of the growth benchmark, and writes them into the documentation. */
+
 import { writeFileSync } from 'node:fs'
 import {
   CAPACITY_PAGE,
@@ -10,8 +11,7 @@ import {
   updatePage,
 } from '../lib/page.ts'
 import { TITLES } from '../lib/plot.ts'
-import type { CostPart, Part } from './dimensions.ts'
-import { DIMENSIONS, PARTS } from './dimensions.ts'
+import { type CostPart, DIMENSIONS, type Part, PARTS } from './dimensions.ts'
 import { describePlot, drawGrowthPlot } from './plot.ts'
 import type { CostPoint, GoodputPoint, GrowthResult } from './results.ts'
 import { LOADS, SCENARIOS, VARIANTS } from './scenarios.ts'

@@ -1,9 +1,8 @@
 /** Draws one part of the growth benchmark. */
-import type { Axis, Line } from '../lib/line-plot.ts'
-import { drawLinePlot, getLinearAxis } from '../lib/line-plot.ts'
+
+import { type Axis, drawLinePlot, getLinearAxis, type Line } from '../lib/line-plot.ts'
 import { TITLES } from '../lib/plot.ts'
-import type { CostPart, Part } from './dimensions.ts'
-import { DIMENSIONS } from './dimensions.ts'
+import { type CostPart, DIMENSIONS, type Part } from './dimensions.ts'
 import type { CostPoint, GoodputPoint, GrowthResult } from './results.ts'
 import { LOADS, VARIANTS } from './scenarios.ts'
 

@@ -1,4 +1,5 @@
 /** The processes that host the replicas of the goodput benchmark. */
+
 import { fileURLToPath } from 'node:url'
 import { Worker } from '../lib/processes.ts'
 import { bounded } from '../lib/rounds.ts'

@@ -1,10 +1,9 @@
 /** A process of the goodput benchmark. It hosts replicas, each of which has its own client. */
-import type { Group } from '../lib/groups.ts'
-import { GROUPS } from '../lib/groups.ts'
+
+import { type Group, GROUPS } from '../lib/groups.ts'
 import { serveJobs } from '../lib/processes.ts'
 import type { Contestant, Location, Open } from '../peers/shared/speed.ts'
-import type { Offer } from './workload.ts'
-import { offerCalls } from './workload.ts'
+import { type Offer, offerCalls } from './workload.ts'
 
 export interface ReplicasSetup {
   readonly group: Group

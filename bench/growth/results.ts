@@ -1,4 +1,5 @@
 /** The results of the growth benchmark, as bench/results/growth.json stores them. */
+
 import type { Group } from '../lib/groups.ts'
 import { median } from '../lib/processes.ts'
 import type { CostPart } from './dimensions.ts'

@@ -1,4 +1,5 @@
 /** The overloads that the goodput benchmark measures, and the contestants in each. */
+
 import type { Group } from '../lib/groups.ts'
 import { RELEASE } from '../lib/release.ts'
 

@@ -1,9 +1,8 @@
 /** The scenarios of the goodput benchmark on simulated time, where the machine adds no noise. */
-import type { OverloadResult } from '../../test/harness/overload.ts'
-import { overload, WAIT_MS } from '../../test/harness/overload.ts'
+
+import { overload, type OverloadResult, WAIT_MS } from '../../test/harness/overload.ts'
 import { formatHead, formatRow } from '../lib/page.ts'
-import type { Scenario } from './scenarios.ts'
-import { LAYOUTS, LOADS, SCENARIOS } from './scenarios.ts'
+import { LAYOUTS, LOADS, type Scenario, SCENARIOS } from './scenarios.ts'
 
 export interface SimulatedPoint extends OverloadResult {
   /** What the replica with the fewest served calls got, relative to an equal share. */

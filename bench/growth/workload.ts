@@ -1,4 +1,5 @@
 /** The workloads of the growth benchmark. They run in replicas.ts and bench/worker.ts. */
+
 import { setTimeout as sleep } from 'node:timers/promises'
 import { subscribe } from 'holdfast'
 import { hostNow } from '../../test/harness/clocks/host-clock.ts'

@@ -15,6 +15,7 @@
  * results of each measured server in bench/results/ and in the documentation, and keeps those of
  * the other servers.
  */
+
 import { join } from 'node:path'
 import { parseScriptArgs } from '../../test/harness/processes/parse-script-args.ts'
 import { installPackages } from '../../tools/packages.mjs'
@@ -24,10 +25,8 @@ import { checkOutRelease } from '../lib/release.ts'
 import { MACHINE, isInstalled } from '../lib/servers.ts'
 import { measureJobs } from './measure.ts'
 import { formatJobsTable, writeJobsPage } from './page.ts'
-import type { JobsResult, SchedulerResult, Workload } from './results.ts'
-import { HISTORY_LENGTH } from './results.ts'
-import type { Server } from './schedulers.ts'
-import { SCHEDULERS } from './schedulers.ts'
+import { HISTORY_LENGTH, type JobsResult, type SchedulerResult, type Workload } from './results.ts'
+import { SCHEDULERS, type Server } from './schedulers.ts'
 
 const FULL: Workload = { jobs: 1000, periodSeconds: 20, occurrences: HISTORY_LENGTH + 2 }
 const QUICK: Workload = { jobs: 20, periodSeconds: 3, occurrences: HISTORY_LENGTH + 1 }

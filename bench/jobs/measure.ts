@@ -1,4 +1,5 @@
 /** Runs one scheduler's replicas on a new server, through several occurrences of their jobs. */
+
 import { cpus } from 'node:os'
 import { setTimeout as sleep } from 'node:timers/promises'
 import { fileURLToPath } from 'node:url'
@@ -8,8 +9,7 @@ import { Worker } from '../lib/processes.ts'
 import { bounded } from '../lib/rounds.ts'
 import { withServers } from '../lib/servers.ts'
 import type { ReplicaReport, ReplicaSetup } from './replica.ts'
-import type { SchedulerResult, Workload } from './results.ts'
-import { HISTORY_LENGTH, summarizeStarts } from './results.ts'
+import { HISTORY_LENGTH, type SchedulerResult, summarizeStarts, type Workload } from './results.ts'
 import type { Scheduler, Server } from './schedulers.ts'
 
 const REPLICA = fileURLToPath(new URL('replica.ts', import.meta.url))

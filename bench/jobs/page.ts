@@ -1,4 +1,5 @@
 /** Formats the results of the jobs benchmark, and writes them into the documentation. */
+
 import { formatHead, formatName, formatRow, mergeResults, updatePage } from '../lib/page.ts'
 import { RELEASE } from '../lib/release.ts'
 import type { JobsResult, Lateness, SchedulerResult } from './results.ts'

@@ -1,8 +1,8 @@
 /** One replica of the jobs benchmark. It runs the jobs, and records their starts. */
+
 import { serveJobs } from '../lib/processes.ts'
 import type { Start } from './results.ts'
-import type { Scheduler } from './schedulers.ts'
-import { startJobs } from './schedulers.ts'
+import { type Scheduler, startJobs } from './schedulers.ts'
 
 export interface ReplicaSetup {
   readonly scheduler: Scheduler

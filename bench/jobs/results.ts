@@ -1,4 +1,5 @@
 /** The results of the jobs benchmark, as bench/results/jobs.json stores them. */
+
 import { getPercentile } from '../lib/loop.ts'
 import type { Scheduler, Server } from './schedulers.ts'
 

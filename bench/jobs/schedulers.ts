@@ -1,4 +1,5 @@
 /** The contestants of the jobs benchmark. */
+
 import type * as Holdfast from 'holdfast'
 import { getReleaseModule } from '../lib/release.ts'
 import * as bullmq from '../peers/bullmq.ts'

@@ -1,6 +1,6 @@
 /** Formats the results of the contention benchmark, and writes them into the documentation. */
-import type { ContentionResult } from './contention-result.ts'
-import { getMedians } from './contention-result.ts'
+
+import { type ContentionResult, getMedians } from './contention-result.ts'
 import {
   formatCell,
   formatHead,

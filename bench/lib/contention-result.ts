@@ -1,4 +1,5 @@
 /** The results of the contention benchmark, as bench/results/contention.json stores them. */
+
 import type { Group } from './groups.ts'
 import type { Sample } from './loop.ts'
 import { median } from './processes.ts'

@@ -1,15 +1,13 @@
 /** Measures the rate and the waits of callers that loop on one lock. */
+
 import { hostNow } from '../../test/harness/clocks/host-clock.ts'
 import type { ContentionResult } from './contention-result.ts'
 import { checkExclusion } from './exclusion.ts'
-import type { Group } from './groups.ts'
-import { GO_MUTEX, REDISSON, SYNCGUARD } from './groups.ts'
-import type { LoopResult, Sample } from './loop.ts'
-import { summarizeWaits } from './loop.ts'
+import { GO_MUTEX, type Group, REDISSON, SYNCGUARD } from './groups.ts'
+import { type LoopResult, type Sample, summarizeWaits } from './loop.ts'
 import { START_DELAY_MS } from './processes.ts'
 import { bounded, runRounds } from './rounds.ts'
-import type { Workers } from './servers.ts'
-import { MACHINE, isAvailable, withServers } from './servers.ts'
+import { isAvailable, MACHINE, withServers, type Workers } from './servers.ts'
 
 const PROCESSES = 3
 const CALLERS_PER_PROCESS = 4

@@ -1,4 +1,5 @@
 /** The CPU time of servers. Linux only. */
+
 import { readFileSync, readdirSync } from 'node:fs'
 
 /** The resolution of the kernel's CPU time accounting. */

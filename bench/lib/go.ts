@@ -1,4 +1,5 @@
 /** Builds the Go programs in bench/go on demand. */
+
 import { execFileSync, spawnSync } from 'node:child_process'
 import { join } from 'node:path'
 import { fileURLToPath } from 'node:url'

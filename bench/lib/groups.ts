@@ -1,4 +1,5 @@
 /** The contestants for each kind of server. The first one in each group is holdfast. */
+
 import type { Open } from '../peers/shared/speed.ts'
 import { FILE, MEMORY } from './local.ts'
 import { REDIS } from './redis.ts'

@@ -1,4 +1,5 @@
 /** holdfast as a contestant. The other libraries are in bench/peers/. */
+
 import { randomUUID } from 'node:crypto'
 import type * as Holdfast from 'holdfast'
 import type { AcquireOptions, Lease } from 'holdfast'

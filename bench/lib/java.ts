@@ -1,4 +1,5 @@
 /** Runs the Java program in bench/java. */
+
 import { spawnSync } from 'node:child_process'
 import { readFileSync } from 'node:fs'
 import { join } from 'node:path'

@@ -1,4 +1,5 @@
 /** Adds network latency between a contestant and its server, with bench/go/delay-proxy. */
+
 import { spawn } from 'node:child_process'
 import { once } from 'node:events'
 import { connect } from 'node:net'

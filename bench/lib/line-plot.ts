@@ -1,4 +1,5 @@
 /** Draws lines against a load: one row for each server, with two panels. */
+
 import type { Group } from './groups.ts'
 import { THEME } from './plot.ts'
 

@@ -1,4 +1,5 @@
 /** In-process and single-host contestants. */
+
 import * as asyncMutex from '../peers/async-mutex.ts'
 import * as properLockfile from '../peers/proper-lockfile.ts'
 import type { Open } from '../peers/shared/speed.ts'

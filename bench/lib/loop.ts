@@ -1,4 +1,5 @@
 /** The workload of the contention benchmark: callers that acquire, hold and release in a loop. */
+
 import { setTimeout as sleep } from 'node:timers/promises'
 import { hostNow } from '../../test/harness/clocks/host-clock.ts'
 import type { Locker } from '../peers/shared/speed.ts'

@@ -1,4 +1,5 @@
 /** Formats tables, and writes them into the generated parts of the documentation. */
+
 import { readFileSync, writeFileSync } from 'node:fs'
 import type { Group } from './groups.ts'
 import { TITLES } from './plot.ts'

@@ -1,4 +1,5 @@
 /** What the plots have in common. */
+
 import type { Group } from './groups.ts'
 
 export const TITLES: Readonly<Record<Group, string>> = {

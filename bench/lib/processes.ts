@@ -1,4 +1,5 @@
 /** The benchmark's worker processes: the parent's handle and the worker's message loop. */
+
 import { Console } from 'node:console'
 import { serve } from '../../test/harness/processes/serve.ts'
 import { WorkerProcess } from '../../test/harness/processes/worker-process.ts'

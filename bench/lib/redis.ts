@@ -1,11 +1,11 @@
 /** Locks on a Redis server. */
+
 import { setTimeout as sleep } from 'node:timers/promises'
 import { Redis } from 'ioredis'
 import * as redisSemaphore from '../peers/redis-semaphore.ts'
-import * as redlock from '../peers/redlock.ts'
 import * as redlockUniversal from '../peers/redlock-universal.ts'
-import type { Location, Open } from '../peers/shared/speed.ts'
-import { POLL_INTERVAL_MS, TTL_MS } from '../peers/shared/speed.ts'
+import * as redlock from '../peers/redlock.ts'
+import { type Location, type Open, POLL_INTERVAL_MS, TTL_MS } from '../peers/shared/speed.ts'
 import * as syncguard from '../peers/syncguard.ts'
 import * as verrou from '../peers/verrou.ts'
 import { holdfast, hostsOf } from './holdfast.ts'

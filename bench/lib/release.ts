@@ -1,4 +1,5 @@
 /** The first release of holdfast, which runs from its source in git. */
+
 import { cpSync, mkdirSync, symlinkSync } from 'node:fs'
 import { join } from 'node:path'
 import { fileURLToPath, pathToFileURL } from 'node:url'

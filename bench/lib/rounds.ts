@@ -1,4 +1,5 @@
 /** Lets contestants take turns, so that a slow phase of the machine affects all of them. */
+
 import { setTimeout as sleep } from 'node:timers/promises'
 
 /** The timeout of one measurement. */

@@ -1,4 +1,5 @@
 /** Measures throughput and peak memory as the number of concurrent calls grows. */
+
 import { setTimeout as sleep } from 'node:timers/promises'
 import type { LoadResult } from '../worker.ts'
 import type { Group } from './groups.ts'

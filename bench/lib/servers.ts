@@ -1,9 +1,9 @@
 /** Starts the servers and the worker processes of a benchmark. */
+
 import { mkdtempSync, rmSync } from 'node:fs'
 import { cpus } from 'node:os'
 import { join } from 'node:path'
 import { fileURLToPath } from 'node:url'
-import { findSyncguardVersion } from '../peers/shared/packages.ts'
 import { queryMysql } from '../../test/harness/servers/admin.ts'
 import {
   DatabaseServer,
@@ -15,14 +15,13 @@ import {
 import { ETCD_DEFAULTS, Etcd } from '../../test/harness/servers/etcd.ts'
 import { startMariadb } from '../../test/harness/servers/mariadb.ts'
 import { RedisServer } from '../../test/harness/servers/redis.ts'
+import { findSyncguardVersion } from '../peers/shared/packages.ts'
 import type { Location } from '../peers/shared/speed.ts'
 import { buildGoProgram, hasGo } from './go.ts'
-import type { Group } from './groups.ts'
-import { GO_MUTEX, REDISSON, SYNCGUARD } from './groups.ts'
+import { GO_MUTEX, type Group, REDISSON, SYNCGUARD } from './groups.ts'
 import { home } from './home.ts'
 import { hasJava, prepareRedisson } from './java.ts'
-import type { DelayProxy } from './latency.ts'
-import { getLatency } from './latency.ts'
+import { type DelayProxy, getLatency } from './latency.ts'
 import { Worker } from './processes.ts'
 
 interface Server {

@@ -1,6 +1,7 @@
 /**
  * Measures the cold-start cost of one lock, both as an installed package and as a single bundle.
  */
+
 import { execFile } from 'node:child_process'
 import { mkdtempSync, statSync, writeFileSync } from 'node:fs'
 import { join, resolve } from 'node:path'

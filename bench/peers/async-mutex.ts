@@ -1,4 +1,5 @@
 /** The adapter for async-mutex. */
+
 import { peers } from './shared/packages.ts'
 import type { Contestant } from './shared/speed.ts'
 

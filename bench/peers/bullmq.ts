@@ -1,7 +1,7 @@
 /** The adapter for BullMQ. */
+
 import type { EventEmitter } from 'node:events'
-import type { StartJobs } from './shared/jobs.ts'
-import { CONCURRENCY } from './shared/jobs.ts'
+import { CONCURRENCY, type StartJobs } from './shared/jobs.ts'
 import { peers } from './shared/packages.ts'
 
 interface Job {

@@ -1,12 +1,17 @@
 /** The adapter for etcd3. */
+
 import { setTimeout as sleep } from 'node:timers/promises'
-import type { Adapter } from './shared/faults.ts'
-import { NAME, TTL_MS, fenceOnServer } from './shared/faults.ts'
+import { type Adapter, fenceOnServer, NAME, TTL_MS } from './shared/faults.ts'
 import { peers } from './shared/packages.ts'
-import type { ClientOptions, LockClient, RecoveryAdapter } from './shared/recovery.ts'
-import { TUNED_TIMEOUT_MS, getKey, getPorts } from './shared/recovery.ts'
-import type { Open } from './shared/speed.ts'
-import { pollUntilAcquired } from './shared/speed.ts'
+import {
+  type ClientOptions,
+  getKey,
+  getPorts,
+  type LockClient,
+  type RecoveryAdapter,
+  TUNED_TIMEOUT_MS,
+} from './shared/recovery.ts'
+import { type Open, pollUntilAcquired } from './shared/speed.ts'
 
 interface Etcd3Campaign {
   on(event: 'error', listener: (error: Error) => void): unknown

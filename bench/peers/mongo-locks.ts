@@ -1,8 +1,8 @@
 /** The adapter for mongo-locks. */
+
 import type * as mongodb from 'mongodb'
 import { peers } from './shared/packages.ts'
-import type { Contestant } from './shared/speed.ts'
-import { pollUntilAcquired } from './shared/speed.ts'
+import { type Contestant, pollUntilAcquired } from './shared/speed.ts'
 
 interface Lock {
   free(): Promise<boolean>

@@ -1,7 +1,7 @@
 /** The adapter for pg-boss. */
+
 import type { EventEmitter } from 'node:events'
-import type { StartJobs } from './shared/jobs.ts'
-import { CONCURRENCY } from './shared/jobs.ts'
+import { CONCURRENCY, type StartJobs } from './shared/jobs.ts'
 import { importPeer } from './shared/packages.ts'
 
 interface Job {

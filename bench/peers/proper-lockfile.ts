@@ -1,10 +1,9 @@
 /** The adapter for proper-lockfile. */
+
 import { join } from 'node:path'
-import type { Adapter } from './shared/faults.ts'
-import { NAME, TTL_MS } from './shared/faults.ts'
+import { type Adapter, NAME, TTL_MS } from './shared/faults.ts'
 import { peers } from './shared/packages.ts'
-import type { Open } from './shared/speed.ts'
-import { POLL_INTERVAL_MS } from './shared/speed.ts'
+import { type Open, POLL_INTERVAL_MS } from './shared/speed.ts'
 
 interface Package {
   readonly lock: (path: string, options: object) => Promise<() => Promise<void>>

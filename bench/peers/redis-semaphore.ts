@@ -1,10 +1,15 @@
 /** The adapter for redis-semaphore. */
+
 import { getHashTag } from '../recovery/workload.ts'
-import type { Adapter } from './shared/faults.ts'
-import { NAME, TTL_MS, connectRedis } from './shared/faults.ts'
+import { type Adapter, connectRedis, NAME, TTL_MS } from './shared/faults.ts'
 import { peers } from './shared/packages.ts'
-import type { ClientOptions, LockClient, RecoveryAdapter } from './shared/recovery.ts'
-import { connectIoredis, getKey } from './shared/recovery.ts'
+import {
+  type ClientOptions,
+  connectIoredis,
+  getKey,
+  type LockClient,
+  type RecoveryAdapter,
+} from './shared/recovery.ts'
 import type { Contestant } from './shared/speed.ts'
 
 interface Lock {

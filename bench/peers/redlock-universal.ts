@@ -1,6 +1,13 @@
 /** The adapter for redlock-universal. */
-import type { Adapter, Location } from './shared/faults.ts'
-import { NAME, TTL_MS, connectRedis, holdInCallback } from './shared/faults.ts'
+
+import {
+  type Adapter,
+  connectRedis,
+  holdInCallback,
+  type Location,
+  NAME,
+  TTL_MS,
+} from './shared/faults.ts'
 import { peers } from './shared/packages.ts'
 import type { Contestant } from './shared/speed.ts'
 

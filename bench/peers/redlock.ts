@@ -1,13 +1,24 @@
 /** The adapter for redlock. */
+
 import type * as IORedis from 'ioredis'
 import { getHashTag } from '../recovery/workload.ts'
-import type { Adapter, Location } from './shared/faults.ts'
-import { NAME, TTL_MS, connectRedis, holdInCallback } from './shared/faults.ts'
+import {
+  type Adapter,
+  connectRedis,
+  holdInCallback,
+  type Location,
+  NAME,
+  TTL_MS,
+} from './shared/faults.ts'
 import { peers } from './shared/packages.ts'
-import type { ClientOptions, LockClient, RecoveryAdapter } from './shared/recovery.ts'
-import { connectIoredis, getKey } from './shared/recovery.ts'
-import type { Contestant } from './shared/speed.ts'
-import { TTL_MS as SPEED_TTL_MS, callUntilAcquired } from './shared/speed.ts'
+import {
+  type ClientOptions,
+  connectIoredis,
+  getKey,
+  type LockClient,
+  type RecoveryAdapter,
+} from './shared/recovery.ts'
+import { callUntilAcquired, type Contestant, TTL_MS as SPEED_TTL_MS } from './shared/speed.ts'
 
 interface Lock {
   readonly expiration: number

@@ -1,12 +1,23 @@
 /** The adapter for syncguard. */
+
 import type * as IORedis from 'ioredis'
-import type { Adapter, Held } from './shared/faults.ts'
-import { NAME, TTL_MS, connectRedis, formatHosts } from './shared/faults.ts'
+import {
+  type Adapter,
+  connectRedis,
+  formatHosts,
+  type Held,
+  NAME,
+  TTL_MS,
+} from './shared/faults.ts'
 import { peers } from './shared/packages.ts'
-import type { ClientOptions, LockClient, RecoveryAdapter } from './shared/recovery.ts'
-import { connectIoredis, getKey } from './shared/recovery.ts'
-import type { Contestant } from './shared/speed.ts'
-import { callUntilAcquired } from './shared/speed.ts'
+import {
+  type ClientOptions,
+  connectIoredis,
+  getKey,
+  type LockClient,
+  type RecoveryAdapter,
+} from './shared/recovery.ts'
+import { callUntilAcquired, type Contestant } from './shared/speed.ts'
 
 interface Backend {
   acquire(request: object): Promise<{ ok: false } | { ok: true; lockId: string; fence: string }>

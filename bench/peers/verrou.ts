@@ -1,6 +1,6 @@
 /** The adapter for verrou. */
-import type { Adapter } from './shared/faults.ts'
-import { NAME, TTL_MS, connectRedis } from './shared/faults.ts'
+
+import { type Adapter, connectRedis, NAME, TTL_MS } from './shared/faults.ts'
 import { importPeer, peers } from './shared/packages.ts'
 import type { Contestant } from './shared/speed.ts'
 

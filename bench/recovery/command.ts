@@ -22,20 +22,26 @@
  * Progress goes to stderr. A round that cannot be measured is tried once more, at the end. The exit
  * code is 1 if that fails too, and 64 for invalid arguments.
  */
+
 import { spawnSync } from 'node:child_process'
 import { existsSync, readFileSync, writeFileSync } from 'node:fs'
 import { availableParallelism } from 'node:os'
 import { parseScriptArgs } from '../../test/harness/processes/parse-script-args.ts'
+import { installPackages } from '../../tools/packages.mjs'
 import { updatePage } from '../lib/page.ts'
 import { findSyncguardVersion, readPinnedVersions } from '../peers/shared/packages.ts'
-import { installPackages } from '../../tools/packages.mjs'
-import type { Library, Peer } from './libraries.ts'
-import { LIBRARIES } from './libraries.ts'
+import { LIBRARIES, type Library, type Peer } from './libraries.ts'
 import { measure } from './measure.ts'
-import type { Row, Sample } from './results.ts'
-import { formatOverview, formatSample, formatTables, mergeRows, summarize } from './results.ts'
-import type { Scenario } from './scenarios.ts'
-import { BACKENDS } from './scenarios.ts'
+import {
+  formatOverview,
+  formatSample,
+  formatTables,
+  mergeRows,
+  type Row,
+  type Sample,
+  summarize,
+} from './results.ts'
+import { BACKENDS, type Scenario } from './scenarios.ts'
 
 interface Cell {
   readonly backend: string

@@ -1,4 +1,7 @@
 /** Starts the servers on which events happen. */
+
+import { eventually } from '../../test/harness/clocks/host-clock.ts'
+import { TcpProxy } from '../../test/harness/proxies/tcp-proxy.ts'
 import { commandMongodb, queryMysql, queryPostgres } from '../../test/harness/servers/admin.ts'
 import {
   DatabaseServer,
@@ -11,18 +14,22 @@ import {
 } from '../../test/harness/servers/database.ts'
 import { ETCD_DEFAULTS, Etcd } from '../../test/harness/servers/etcd.ts'
 import { startMariadb } from '../../test/harness/servers/mariadb.ts'
-import { RedisServer } from '../../test/harness/servers/redis.ts'
 import {
   ClusterGroup,
   ReplicaGroup,
   SentinelGroup,
   sendCommand,
 } from '../../test/harness/servers/redis-groups.ts'
+import { RedisServer } from '../../test/harness/servers/redis.ts'
 import { startPostgresStandby } from '../../test/harness/servers/replication.ts'
-import { eventually } from '../../test/harness/clocks/host-clock.ts'
-import { TcpProxy } from '../../test/harness/proxies/tcp-proxy.ts'
-import type { Connect } from './probe.ts'
-import { probeEtcd, probeMongodb, probeMysql, probePostgres, probeRedis } from './probe.ts'
+import {
+  type Connect,
+  probeEtcd,
+  probeMongodb,
+  probeMysql,
+  probePostgres,
+  probeRedis,
+} from './probe.ts'
 
 /** Registers a resource that is ended after the measurement, and returns it. */
 export type Own = <T extends { end(): unknown }>(resource: T) => T

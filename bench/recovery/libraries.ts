@@ -1,4 +1,5 @@
 /** The lock libraries that a replica can use. Each has its default settings, unless it is tuned. */
+
 import { subscribe } from 'node:diagnostics_channel'
 import type { RedisLike } from '../../src/backends/redis/index.ts'
 import { DEFAULT_TTL_MS } from '../../src/contract.ts'

@@ -1,4 +1,5 @@
 /** Runs one scenario: starts its servers and services, injects the event, and awaits recovery. */
+
 import { setTimeout as sleep } from 'node:timers/promises'
 import { hostNow } from '../../test/harness/clocks/host-clock.ts'
 import type { Own } from './deployments.ts'

@@ -1,4 +1,5 @@
 /** Measures when the server is available, with plain clients that write and reconnect at once. */
+
 import { Agent, request } from 'node:http'
 import { Redis } from 'ioredis'
 import { MongoClient, MongoServerError } from 'mongodb'

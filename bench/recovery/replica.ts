@@ -1,11 +1,10 @@
 /** One process of the service. Its callers take their locks in a loop, and record each outcome. */
+
 import { setTimeout as sleep } from 'node:timers/promises'
 import { hostNow, until } from '../../test/harness/clocks/host-clock.ts'
 import { serveJobs } from '../lib/processes.ts'
-import type { Library } from './libraries.ts'
-import { LIBRARIES } from './libraries.ts'
-import type { Workload } from './workload.ts'
-import { WORK_MS } from './workload.ts'
+import { LIBRARIES, type Library } from './libraries.ts'
+import { WORK_MS, type Workload } from './workload.ts'
 
 export interface ReplicaOptions {
   readonly library: Library

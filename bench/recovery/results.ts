@@ -1,4 +1,5 @@
 /** Computes, merges and formats the results of the recovery benchmark. */
+
 import { formatHead, formatRow } from '../lib/page.ts'
 import { median } from '../lib/processes.ts'
 

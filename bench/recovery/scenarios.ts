@@ -1,20 +1,18 @@
 /** The events that a service goes through on each backend. ./README.md describes them. */
+
+import { eventually, sleep } from '../../test/harness/clocks/host-clock.ts'
 import { commandMongodb, queryPostgres } from '../../test/harness/servers/admin.ts'
 import { ETCD, REDIS_SERVER } from '../../test/harness/servers/binaries.ts'
 import { MARIADB, MONGODB, POSTGRES, pgbouncer } from '../../test/harness/servers/database.ts'
-import type { Etcd } from '../../test/harness/servers/etcd.ts'
 import { waitForLeader } from '../../test/harness/servers/etcd-leader.ts'
-import type { SentinelGroup } from '../../test/harness/servers/redis-groups.ts'
-import { sendCommand } from '../../test/harness/servers/redis-groups.ts'
-import { eventually, sleep } from '../../test/harness/clocks/host-clock.ts'
+import type { Etcd } from '../../test/harness/servers/etcd.ts'
+import { sendCommand, type SentinelGroup } from '../../test/harness/servers/redis-groups.ts'
 import type { Worker } from '../lib/processes.ts'
 import type { Deployment, Own, ReplicatedServer, SingleServer } from './deployments.ts'
 import * as deployments from './deployments.ts'
 import type { Peer, Variant } from './libraries.ts'
-import type { Service } from './service.ts'
-import { REPLICA_COUNT } from './service.ts'
-import type { Workload } from './workload.ts'
-import { ELECTION, MUTEXES, SEMAPHORE, WORK_MS, getHashTag } from './workload.ts'
+import { REPLICA_COUNT, type Service } from './service.ts'
+import { ELECTION, getHashTag, MUTEXES, SEMAPHORE, WORK_MS, type Workload } from './workload.ts'
 
 /** The steps of an event on running servers. */
 interface Nemesis {

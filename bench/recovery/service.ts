@@ -1,11 +1,11 @@
 /** A service of three replicas that use one lock library. */
+
 import { join } from 'node:path'
 import { fileURLToPath } from 'node:url'
 import { sleep, until } from '../../test/harness/clocks/host-clock.ts'
 import { home } from '../lib/home.ts'
 import { Worker } from '../lib/processes.ts'
-import type { Library } from './libraries.ts'
-import { LIBRARIES } from './libraries.ts'
+import { LIBRARIES, type Library } from './libraries.ts'
 import type { Call, ReplicaOptions } from './replica.ts'
 import { getLongestGap } from './results.ts'
 import { WORK_MS } from './workload.ts'

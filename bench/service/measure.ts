@@ -1,23 +1,31 @@
 /** Raises the load on each library of a server, until the library is saturated. */
+
 import { hostNow } from '../../test/harness/clocks/host-clock.ts'
 import { RIVALS } from '../lib/contention.ts'
 import { checkExclusion } from '../lib/exclusion.ts'
-import type { Group } from '../lib/groups.ts'
-import { REDISSON, SYNCGUARD } from '../lib/groups.ts'
+import { type Group, REDISSON, SYNCGUARD } from '../lib/groups.ts'
 import { getLatency } from '../lib/latency.ts'
 import { START_DELAY_MS } from '../lib/processes.ts'
 import { bounded } from '../lib/rounds.ts'
-import type { Testbed, Workers } from '../lib/servers.ts'
-import { MACHINE, withServers } from '../lib/servers.ts'
-import type { Point, ServiceResult, Sweep } from './results.ts'
-import { isSaturated, summarizeCalls } from './results.ts'
-import type { Arrival, Calls, ServiceJob, ServiceReply, Workload } from './workload.ts'
+import { MACHINE, type Testbed, withServers, type Workers } from '../lib/servers.ts'
 import {
+  isSaturated,
+  type Point,
+  type ServiceResult,
+  summarizeCalls,
+  type Sweep,
+} from './results.ts'
+import {
+  type Arrival,
+  type Calls,
+  planArrivals,
   PROCESSES,
   ROUND_TRIP_MS,
-  WORKLOADS,
-  planArrivals,
+  type ServiceJob,
+  type ServiceReply,
   simulatePerfectLock,
+  type Workload,
+  WORKLOADS,
 } from './workload.ts'
 
 const LATENCY_US = ROUND_TRIP_MS * 1000

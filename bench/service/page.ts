@@ -1,4 +1,5 @@
 /** Formats the results of the service benchmark, and writes them into the documentation. */
+
 import { writeFileSync } from 'node:fs'
 import type { Group } from '../lib/groups.ts'
 import {
@@ -12,10 +13,16 @@ import {
 } from '../lib/page.ts'
 import { TITLES } from '../lib/plot.ts'
 import { describePlot, drawRedisPlot, drawServicePlot } from './plot.ts'
-import type { Point, Series, ServiceResult } from './results.ts'
-import { PERFECT_LOCK, SUSTAINED_P99_MS, findSustained, isSaturated } from './results.ts'
-import type { Workload } from './workload.ts'
-import { WORKLOADS } from './workload.ts'
+import {
+  findSustained,
+  isSaturated,
+  PERFECT_LOCK,
+  type Point,
+  type Series,
+  type ServiceResult,
+  SUSTAINED_P99_MS,
+} from './results.ts'
+import { type Workload, WORKLOADS } from './workload.ts'
 
 const ROOT = new URL('../../', import.meta.url)
 const OWN_LOCKS: Partial<Record<Group, string>> = {

@@ -1,11 +1,9 @@
 /** Draws one workload of the service benchmark: the p50 and the p99 against the load. */
-import type { Axis, Line } from '../lib/line-plot.ts'
-import { drawLinePlot } from '../lib/line-plot.ts'
+
+import { type Axis, drawLinePlot, type Line } from '../lib/line-plot.ts'
 import { TITLES } from '../lib/plot.ts'
-import type { Point, ServiceResult, Sweep } from './results.ts'
-import { PERFECT_LOCK, isSaturated } from './results.ts'
-import type { Workload } from './workload.ts'
-import { WORKLOADS } from './workload.ts'
+import { isSaturated, PERFECT_LOCK, type Point, type ServiceResult, type Sweep } from './results.ts'
+import { type Workload, WORKLOADS } from './workload.ts'
 
 const STYLES = ['holdfast', 'peer', 'second-peer'] as const
 const MIN_LATENCY_MS = 5

@@ -1,4 +1,5 @@
 /** The results of the service benchmark, as bench/results/service.json stores them. */
+
 import type { Group } from '../lib/groups.ts'
 import { getPercentile } from '../lib/loop.ts'
 import type { Calls, Workload } from './workload.ts'

@@ -1,9 +1,10 @@
 /** The workload of the service benchmark: calls that arrive whether or not earlier ones are done. */
+
 import { setTimeout as sleep } from 'node:timers/promises'
 import { hostNow } from '../../test/harness/clocks/host-clock.ts'
 import { createRandom } from '../../test/harness/random.ts'
-import type { Contestant, Locker } from '../peers/shared/speed.ts'
 import type { CriticalSection } from '../lib/exclusion.ts'
+import type { Contestant, Locker } from '../peers/shared/speed.ts'
 
 export const PROCESSES = 3
 export const ROUND_TRIP_MS = 1

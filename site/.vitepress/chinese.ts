@@ -2,6 +2,7 @@
  * The site's Chinese menu and labels. Only docs/zh/ is translated, so the menu also links to
  * English pages.
  */
+
 import { readFileSync } from 'node:fs'
 import { join } from 'node:path'
 import type { DefaultTheme, LocaleConfig } from 'vitepress'

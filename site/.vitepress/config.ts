@@ -1,8 +1,8 @@
 /** The documents as a site, from the same Markdown files that a Git host shows. */
+
 import { copyFileSync, readFileSync, writeFileSync } from 'node:fs'
 import { dirname, join, relative } from 'node:path'
-import type { DefaultTheme, HeadConfig } from 'vitepress'
-import { defineConfig } from 'vitepress'
+import { type DefaultTheme, defineConfig, type HeadConfig } from 'vitepress'
 import { LOGO_DATA_URL } from '../../src/ui/icon.ts'
 import { toAnchor } from '../../tools/docs/pages.ts'
 import { REFERENCE_PAGES } from '../reference/pages.ts'

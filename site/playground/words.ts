@@ -1,4 +1,5 @@
 /** The playground's UI strings. */
+
 import type { Write } from './world.ts'
 
 export interface Words {

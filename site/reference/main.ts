@@ -5,10 +5,17 @@
  *
  * TypeDoc needs the compiler API of TypeScript 6, which is why this package has its own copy.
  */
+
 import { globSync, readFileSync, writeFileSync } from 'node:fs'
 import { join } from 'node:path'
-import type { ProjectReflection, TypeDocOptions } from 'typedoc'
-import { Application, DeclarationReflection, ReflectionKind, TSConfigReader } from 'typedoc'
+import {
+  Application,
+  DeclarationReflection,
+  type ProjectReflection,
+  ReflectionKind,
+  TSConfigReader,
+  type TypeDocOptions,
+} from 'typedoc'
 import type { PluginOptions } from 'typedoc-plugin-markdown'
 import { REFERENCE_PAGES } from './pages.ts'
 import { ReferenceRouter, ReferenceTheme, commentOf } from './theme.ts'

@@ -2,21 +2,27 @@
  * A compact layout for typedoc-plugin-markdown. Only symbols and their members get a heading, so
  * that each anchor is unique and stable. The default layout has one for each parameter and tag.
  */
-import type {
-  Comment,
-  DeclarationReflection,
-  PageDefinition,
-  ProjectReflection,
-  Reflection,
-  SignatureReflection,
-  SomeType,
+
+import {
+  type Comment,
+  type DeclarationReflection,
+  type PageDefinition,
+  PageKind,
+  type ProjectReflection,
+  ReferenceReflection,
+  type Reflection,
+  ReflectionKind,
+  type SignatureReflection,
+  type SomeType,
 } from 'typedoc'
-import { PageKind, ReferenceReflection, ReflectionKind } from 'typedoc'
-import type { MarkdownPageEvent, MarkdownThemeContext } from 'typedoc-plugin-markdown'
-import { MarkdownTheme, ModuleRouter } from 'typedoc-plugin-markdown'
+import {
+  type MarkdownPageEvent,
+  MarkdownTheme,
+  type MarkdownThemeContext,
+  ModuleRouter,
+} from 'typedoc-plugin-markdown'
 import { toAnchor } from '../../tools/docs/pages.ts'
-import type { ReferencePage } from './pages.ts'
-import { REFERENCE_PAGES } from './pages.ts'
+import { REFERENCE_PAGES, type ReferencePage } from './pages.ts'
 
 const NOTICE =
   '<!-- Generated from the doc comments in src/ by `npm run generate`. Do not edit. -->'

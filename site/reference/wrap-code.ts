@@ -1,7 +1,7 @@
 /** Formats the code of the reference for the site, which has fewer columns than the sources. */
+
 import { readFileSync } from 'node:fs'
-import type { FormatConfig } from 'oxfmt'
-import { format } from 'oxfmt'
+import { format, type FormatConfig } from 'oxfmt'
 import { MAX_CODE_COLUMNS } from '../../tools/docs/pages.ts'
 
 const STYLE = JSON.parse(readFileSync('.oxfmtrc.json', 'utf8')) as FormatConfig

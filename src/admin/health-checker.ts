@@ -1,14 +1,14 @@
 /** Implements `Locks.ping`. */
+
+import { createSharedRequest } from '../command.ts'
 import type { LockRequest } from '../contract.ts'
 import type { ClientServices } from '../core/client-services.ts'
 import type { CallHandler } from '../core/dispatch/dispatcher.ts'
-import { BackendError, HoldfastError, UnavailableError } from '../errors/errors.ts'
-import type { TimeoutInstant } from '../runtime/instant.ts'
-import { DISTANT_PAST, msBetween } from '../runtime/instant.ts'
-import { createSharedRequest } from '../command.ts'
-import type { Duration } from '../validation/duration.ts'
 import { getErrorMessage } from '../errors/error-info.ts'
+import { BackendError, HoldfastError, UnavailableError } from '../errors/errors.ts'
+import { DISTANT_PAST, msBetween, type TimeoutInstant } from '../runtime/instant.ts'
 import { formatDuration } from '../util/format.ts'
+import type { Duration } from '../validation/duration.ts'
 
 /** Options for `locks.ping()`. */
 export interface PingOptions {

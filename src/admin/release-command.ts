@@ -1,11 +1,10 @@
-import type { HolderRenewalInfo } from '../core/request/owner-info.ts'
 import {
   getSinceRenewalMsIfOverdue,
+  type HolderRenewalInfo,
   isDetachedOwner,
   isForeignOwner,
 } from '../core/request/owner-info.ts'
-import type { CommandName } from '../util/shell.ts'
-import { formatCommand } from '../util/shell.ts'
+import { type CommandName, formatCommand } from '../util/shell.ts'
 
 /**
  * Formats a shell command that frees a lock. A holder that is still renewing gets a release

@@ -6,16 +6,16 @@
  * notification is lost. Each release request lists the fencing tokens that it targets, so that later
  * holders ignore it.
  */
+
+import { createSharedRequest } from '../command.ts'
 import type { RequestSnapshot, QueueSnapshot } from '../contract.ts'
-import type { LeaseInstant } from '../runtime/instant.ts'
-import { addMs, nextMultiple } from '../runtime/instant.ts'
-import { inspectQueue, pollQueueSnapshots } from '../core/inspect.ts'
 import type { ClientServices } from '../core/client-services.ts'
 import type { Call } from '../core/dispatch/dispatcher.ts'
+import { inspectQueue, pollQueueSnapshots } from '../core/inspect.ts'
 import type { LeaseHandle } from '../core/lease/lease.ts'
-import { ClosedError } from '../errors/errors.ts'
 import { decodeOwnerInfo, formatOwner, isDetachedOwner } from '../core/request/owner-info.ts'
-import { createSharedRequest } from '../command.ts'
+import { ClosedError } from '../errors/errors.ts'
+import { addMs, type LeaseInstant, nextMultiple } from '../runtime/instant.ts'
 
 const HOLDER_POLL_INTERVAL_MS = 1000
 /** Every job and every command of the CLI listens. The shortest ones need no subscription. */

@@ -2,11 +2,13 @@
  * Decides the status of locks and jobs for the dashboard, `holdfast ls` and `holdfast show`. A
  * status depends only on one reading of the server, so all three agree.
  */
-import type { OwnerMetadata, Participant } from '../core/request/owner-info.ts'
+
 import {
   getSinceRenewalMsIfOverdue,
   isDetachedOwner,
   isLongHold,
+  type OwnerMetadata,
+  type Participant,
   sanitizeDurationMs,
 } from '../core/request/owner-info.ts'
 import { findWaitCause } from '../core/wait/wait-cause.ts'
@@ -15,8 +17,7 @@ import type { JobStatus } from '../jobs/types.ts'
 import { formatElapsed, escapeControlChars } from '../util/format.ts'
 import type { LockStatus } from './admin.ts'
 import { canReceiveReleaseRequest } from './release-command.ts'
-import type { Status } from './statuses.ts'
-import { getWorseStatus } from './statuses.ts'
+import { getWorseStatus, type Status } from './statuses.ts'
 
 /** Applies to a caller without a `wait`, and to one whose version does not store its `wait`. */
 const DEFAULT_LONG_WAIT_MS = 60_000

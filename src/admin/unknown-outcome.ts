@@ -1,4 +1,5 @@
 /** What the CLI and the dashboard know about an operator's change that has failed. */
+
 import { getErrorCode } from '../errors/error-info.ts'
 
 const CODES: ReadonlySet<unknown> = new Set(['UNAVAILABLE', 'NOT_REPLICATED', 'CLOSED', 'UNKNOWN'])

@@ -6,6 +6,7 @@
  * it would move the locks, so that old and new processes would both hold them during a deploy. So
  * the application has to choose its names, with the option `prefix`.
  */
+
 import { BackendError } from '../errors/errors.ts'
 
 /** What a backend has found in the application's URL or client. */

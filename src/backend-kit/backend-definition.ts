@@ -1,4 +1,5 @@
 /** What `connect` knows about a backend before it loads the backend's code. */
+
 import type { Backend } from '../contract.ts'
 import { ArgumentTypeError } from '../errors/errors.ts'
 import type { Log } from '../log/log.ts'

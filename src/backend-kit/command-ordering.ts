@@ -1,6 +1,7 @@
 /** Orders the commands of a batch for backends whose requests can overtake each other in flight. */
-import type { Command, Op } from '../contract.ts'
+
 import { getQueueName } from '../command.ts'
+import type { Command, Op } from '../contract.ts'
 
 /** Consecutive commands with the same lock name and the same `op`. */
 interface CommandGroup {

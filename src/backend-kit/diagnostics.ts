@@ -1,4 +1,5 @@
 /** Helpers for the `diagnose` methods of backends. */
+
 import type { Diagnostic } from '../contract.ts'
 
 /** Above this round-trip time, short TTLs are at risk of expiring between renewals. */

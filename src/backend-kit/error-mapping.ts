@@ -5,12 +5,11 @@
  * - An error reply from the server is permanent, unless its message is known to be transient.
  * - A missing reply is transient.
  */
-import type { BackendErrorCode } from '../errors/errors.ts'
-import { BackendError } from '../errors/errors.ts'
-import type { ConnectionProblem } from './errors.ts'
-import { ConnectionError, parseVersionError } from './errors.ts'
-import { readCredentialFile } from './read-credential-file.ts'
+
 import { getErrorMessage, isProgrammingError } from '../errors/error-info.ts'
+import { BackendError, type BackendErrorCode } from '../errors/errors.ts'
+import { ConnectionError, type ConnectionProblem, parseVersionError } from './errors.ts'
+import { readCredentialFile } from './read-credential-file.ts'
 
 /**
  * Maps errors to a code, with optional advice for the user. The pattern is matched against the

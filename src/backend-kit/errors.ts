@@ -1,6 +1,6 @@
 /** Errors that all backends report with the same message. */
-import type { BackendErrorCode } from '../errors/errors.ts'
-import { BackendError } from '../errors/errors.ts'
+
+import { BackendError, type BackendErrorCode } from '../errors/errors.ts'
 
 /** A likely reason for a failed connection, to which a backend can add its own advice. */
 export type ConnectionProblem = 'protocol-mismatch' | 'wrong-host' | 'untrusted-certificate'

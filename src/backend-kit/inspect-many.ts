@@ -1,6 +1,5 @@
-import type { Backend, QueueSnapshot } from '../contract.ts'
+import { type Backend, MAX_CAPACITY, type QueueSnapshot } from '../contract.ts'
 import { BackendError } from '../errors/errors.ts'
-import { MAX_CAPACITY } from '../contract.ts'
 
 /**
  * Inspects several locks in one batch, and omits empty queues. A corrupt or incompatible queue is

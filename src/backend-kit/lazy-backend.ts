@@ -1,4 +1,5 @@
 /** Loads a backend on first use, so that a program only loads the drivers that it needs. */
+
 import type {
   Backend,
   Command,

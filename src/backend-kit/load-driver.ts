@@ -6,8 +6,9 @@
  * esbuild that the package is optional. With `.catch()` instead, bundling a program that uses Redis
  * would fail unless the MongoDB driver was installed too.
  */
-import { BackendError } from '../errors/errors.ts'
+
 import { getErrorCode, getErrorMessage } from '../errors/error-info.ts'
+import { BackendError } from '../errors/errors.ts'
 
 export type OneOf<A, B> =
   | (A & { readonly [Name in keyof B]?: never })

@@ -1,6 +1,7 @@
 /** Reads the certificates, keys and tokens of all backends. */
-import { BackendError } from '../errors/errors.ts'
+
 import { getErrorCode } from '../errors/error-info.ts'
+import { BackendError } from '../errors/errors.ts'
 import { escapeControlChars } from '../util/format.ts'
 
 /** A system's bundle of all public CAs has about 200 kB. */

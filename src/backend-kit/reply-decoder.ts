@@ -2,9 +2,10 @@
  * Decodes the replies of a server-side queue implementation (a Redis script or a SQL function) into
  * command results. Durations in replies are microseconds.
  */
+
+import { throwUnknownCommand } from '../command.ts'
 import type { Command, QueueSnapshot, AcquireResult } from '../contract.ts'
 import { BackendError } from '../errors/errors.ts'
-import { throwUnknownCommand } from '../command.ts'
 
 /** A number in a reply. Some drivers are configured to return numbers as strings. */
 export type Numeric = number | string

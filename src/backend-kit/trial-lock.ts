@@ -1,8 +1,13 @@
-import type { Backend, Command, LockRequest, Diagnostic, CommandResult } from '../contract.ts'
-import { MAX_CAPACITY } from '../contract.ts'
+import {
+  type Backend,
+  type Command,
+  type CommandResult,
+  type Diagnostic,
+  type LockRequest,
+  MAX_CAPACITY,
+} from '../contract.ts'
 import { getErrorCode } from '../errors/error-info.ts'
-import type { Runtime } from '../runtime/runtime.ts'
-import { sleepFor, realRuntime } from '../runtime/runtime.ts'
+import { realRuntime, type Runtime, sleepFor } from '../runtime/runtime.ts'
 import { errorDiagnostic, okDiagnostic, warningDiagnostic } from './diagnostics.ts'
 
 const TRIAL_TTL_MS = 1000

@@ -1,4 +1,5 @@
 /** Recognizes clients that look like those of a supported driver, but cannot be used. */
+
 import { BackendError } from '../errors/errors.ts'
 
 export const UPSTASH_ADVICE =

@@ -2,15 +2,14 @@
  * Declares CLI commands and parses their options. `--help`, docs/cli.md and the man page are all
  * generated from these declarations.
  */
+
 import { constants } from 'node:os'
 import { parseArgs } from 'node:util'
-import { parseDuration } from '../validation/duration.ts'
+import { MAX_SEMAPHORE_LIMIT, QUEUE_KINDS, type QueueKind } from '../core/request/options.ts'
 import { getErrorCode, getErrorMessage } from '../errors/error-info.ts'
-import type { QueueKind } from '../core/request/options.ts'
-import { MAX_SEMAPHORE_LIMIT, QUEUE_KINDS } from '../core/request/options.ts'
 import { didYouMean } from '../util/format.ts'
-import type { ExitStatus } from './exit.ts'
-import { usageError } from './exit.ts'
+import { parseDuration } from '../validation/duration.ts'
+import { type ExitStatus, usageError } from './exit.ts'
 import { redactSecrets } from './terminal.ts'
 
 /** A boolean flag, or an option that takes a value. */

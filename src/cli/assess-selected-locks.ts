@@ -1,8 +1,7 @@
 import type { LockStatus } from '../admin/admin.ts'
-import type { AssessedLock } from '../admin/status.ts'
-import { assessLocks } from '../admin/status.ts'
-import type { Locks } from '../locks.ts'
+import { type AssessedLock, assessLocks } from '../admin/status.ts'
 import { getErrorMessage } from '../errors/error-info.ts'
+import type { Locks } from '../locks.ts'
 import { logInfo } from './output.ts'
 
 /**

@@ -1,7 +1,8 @@
 /** Exit codes, and process termination with a code or by a signal. */
+
 import { constants } from 'node:os'
-import { StoreRemovedError } from '../errors/errors.ts'
 import { getErrorCode } from '../errors/error-info.ts'
+import { StoreRemovedError } from '../errors/errors.ts'
 
 /** The CLI's exit codes. 64 to 78 follow sysexits(3), and 126 and 127 follow the shell. */
 export const EXIT_CODE = {

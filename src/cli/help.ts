@@ -1,6 +1,6 @@
 /** Formats the output of `--help` and `-h`. */
-import type { CliCommand, OptionSpecs } from './args.ts'
-import { formatFlag } from './args.ts'
+
+import { type CliCommand, formatFlag, type OptionSpecs } from './args.ts'
 import { EXIT_CODE_TABLE } from './exit.ts'
 import { formatColumns, wrapText } from './terminal.ts'
 

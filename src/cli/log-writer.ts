@@ -6,6 +6,7 @@
  * descriptor non-blocking for the child command too, which shares it. The thread pool has neither
  * problem.
  */
+
 import { write } from 'node:fs'
 import { setTimeout as sleep } from 'node:timers/promises'
 import { promisify } from 'node:util'

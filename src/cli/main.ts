@@ -1,12 +1,12 @@
 /** The entry point of the CLI. Dispatches to the command that the first argument names. */
+
 import { readFileSync } from 'node:fs'
 import { didYouMean } from '../util/format.ts'
 import { parseOptions } from './args.ts'
-import type { ExitStatus } from './exit.ts'
-import { usageError } from './exit.ts'
+import { COMMANDS, TOP_LEVEL_OPTIONS } from './commands/index.ts'
+import { type ExitStatus, usageError } from './exit.ts'
 import { formatProgramHelp } from './help.ts'
 import { runCommand, runProgram } from './program.ts'
-import { COMMANDS, TOP_LEVEL_OPTIONS } from './commands/index.ts'
 import { print, redactSecrets } from './terminal.ts'
 
 void runProgram(dispatch)

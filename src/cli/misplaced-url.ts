@@ -3,6 +3,7 @@
  * takes it. A lock may well be named after a URL, such as `https://example.com/feed`. No message
  * here quotes the name.
  */
+
 import { NAME_PLACEHOLDER } from '../util/shell.ts'
 import { usageError } from './exit.ts'
 import { checkNameIsNotToken } from './token.ts'

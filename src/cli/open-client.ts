@@ -1,18 +1,17 @@
 /** Opens and closes the lock client of a CLI command. */
-import type { FileBackend } from '../backends/file/index.ts'
+
+import type { Admin, LockStatus } from '../admin/admin.ts'
 import { formatUrl } from '../backend-kit/url/format-url.ts'
 import { normalizeUrl } from '../backend-kit/url/parse-url.ts'
-import type { Backend } from '../contract.ts'
+import type { FileBackend } from '../backends/file/index.ts'
 import type { ConnectOptions } from '../connect/config.ts'
-import type { QueueKind } from '../core/request/options.ts'
-import { QUEUE_KINDS } from '../core/request/options.ts'
+import type { Backend } from '../contract.ts'
+import { QUEUE_KINDS, type QueueKind } from '../core/request/options.ts'
 import { getErrorCode, getErrorMessage } from '../errors/error-info.ts'
-import type { Admin, LockStatus } from '../admin/admin.ts'
-import type { Locks } from '../locks.ts'
-import { getDependencies } from '../locks.ts'
+import { getDependencies, type Locks } from '../locks.ts'
 import { EXIT_CODE, ExitError } from './exit.ts'
-import type { SignalHandler } from './supervisor/signals.ts'
 import { isInteractive, logInfo, logUnlessQuiet } from './output.ts'
+import type { SignalHandler } from './supervisor/signals.ts'
 
 /** The delay before the first "waiting for" message. Most acquisitions finish sooner. */
 const PROGRESS_DELAY_MS = 400

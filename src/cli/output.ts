@@ -2,6 +2,7 @@
  * Writes log messages to stderr and results to stdout, as text or, with `--json`, as JSON. It
  * escapes invisible characters, so callers pass names and errors as they are.
  */
+
 import { isatty } from 'node:tty'
 import { escapeControlChars, escapeMessage, toPrintableJson } from '../util/format.ts'
 import { EXIT_CODE, ExitError } from './exit.ts'

@@ -2,6 +2,7 @@
  * Finds the full name of a lock. An application's errors and logs omit the `prefix` of its client,
  * but the CLI sees whole names, so an operator who copies a name from there would not find the lock.
  */
+
 import type { Locks } from '../locks.ts'
 import { realRuntime } from '../runtime/runtime.ts'
 import { quoteForShell } from '../util/shell.ts'

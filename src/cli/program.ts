@@ -1,16 +1,15 @@
 /** Runs a CLI command, and turns its result or error into a message and an exit status. */
+
 import { isOutcomeUnknown } from '../admin/unknown-outcome.ts'
-import type { CliCommand } from './args.ts'
-import { getArgsBeforeSeparator, parseOptions } from './args.ts'
-import type { ExitStatus } from './exit.ts'
-import { EXIT_CODE, ExitError, exitWith, getExitCode, usageError } from './exit.ts'
+import { formatError, getStackFrames } from '../errors/format-error.ts'
+import { redactTokens } from '../util/format.ts'
+import { type CliCommand, getArgsBeforeSeparator, parseOptions } from './args.ts'
+import { EXIT_CODE, ExitError, type ExitStatus, exitWith, getExitCode, usageError } from './exit.ts'
 import { formatCommandHelp, formatSynopsis } from './help.ts'
 import { URL_ADVICE, checkNameHasNoPassword } from './misplaced-url.ts'
-import { print, redactSecrets } from './terminal.ts'
 import { configureOutput, flushLog, logInfo, setLogBlocking } from './output.ts'
+import { print, redactSecrets } from './terminal.ts'
 import { isToken } from './token.ts'
-import { redactTokens } from '../util/format.ts'
-import { formatError, getStackFrames } from '../errors/format-error.ts'
 
 /** How long the exit waits for the reader of stderr. Nothing needs renewing by then. */
 const EXIT_FLUSH_MS = 5000

@@ -1,21 +1,18 @@
 /** `holdfast run --cron`: maps the decisions of `JobCoordinator` to messages and exit codes. */
-import { getDependencies } from '../locks.ts'
-import type { JobWarner } from '../jobs/reporter.ts'
-import { JobCoordinator } from '../jobs/coordinator.ts'
-import type { JobSkip } from '../jobs/types.ts'
-import type { ScheduleOptions } from '../jobs/cron.ts'
-import { createCalendar, resolveSchedule } from '../jobs/cron.ts'
+
 import { getErrorMessage } from '../errors/error-info.ts'
+import { JobCoordinator } from '../jobs/coordinator.ts'
+import { createCalendar, resolveSchedule, type ScheduleOptions } from '../jobs/cron.ts'
+import type { JobWarner } from '../jobs/reporter.ts'
+import type { JobSkip } from '../jobs/types.ts'
+import { getDependencies } from '../locks.ts'
 import { redactTokens } from '../util/format.ts'
-import type { ExitStatus } from './exit.ts'
-import { EXIT_CODE, ExitError, getExitCode, usageError } from './exit.ts'
+import { EXIT_CODE, ExitError, type ExitStatus, getExitCode, usageError } from './exit.ts'
 import { describeOverdueRun, describeSkip } from './format-job.ts'
 import { logDebug, logInfo, logUnlessUnattended } from './output.ts'
-import type { Grant } from './supervisor/run-command.ts'
-import { runUnderLock } from './supervisor/run-command.ts'
+import { type Grant, runUnderLock } from './supervisor/run-command.ts'
 import type { Task } from './supervisor/task.ts'
-import type { WaitPolicy } from './wait-options.ts'
-import { describeHolders, isConflictSilent } from './wait-options.ts'
+import { describeHolders, isConflictSilent, type WaitPolicy } from './wait-options.ts'
 
 const EVENT_TYPE_BY_WARNING = {
   JOB_OVERDUE: 'job.overdue',

@@ -1,4 +1,5 @@
 /** Terminal text: synchronous output, redaction, display width and column layout. */
+
 import { writeSync } from 'node:fs'
 import { escapeControlChars, redactTokens } from '../util/format.ts'
 

@@ -1,4 +1,5 @@
 /** Reads the token of a detached lease. It is a secret, so no message here quotes an argument. */
+
 import type { Participant } from '../core/request/owner-info.ts'
 import { EXIT_CODE, ExitError, usageError } from './exit.ts'
 

@@ -1,4 +1,5 @@
 /** The options that `run` and `acquire` share for a busy lock, and the error that reports it. */
+
 import { withoutRetries } from '../admin/admin.ts'
 import type { QueueKind } from '../core/request/options.ts'
 import type { Locks } from '../locks.ts'

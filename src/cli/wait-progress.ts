@@ -1,4 +1,5 @@
 /** Reports a slow acquisition, with force-release hints for unresponsive holders, and its end. */
+
 import type { Lease } from '../core/lease/lease.ts'
 import { subscribe } from '../telemetry/subscribe.ts'
 import { formatDuration } from '../util/format.ts'

@@ -1,7 +1,19 @@
 /** Validates the options of `connect`, and creates a client for a backend. */
+
 import { debuglog } from 'node:util'
-import type { Backend } from '../contract.ts'
-import { REQUEST_TIMEOUT_MS } from '../contract.ts'
+import { watchReleaseRequests } from '../admin/request-release.ts'
+import { type Backend, REQUEST_TIMEOUT_MS } from '../contract.ts'
+import { type ClientLimits, createClientServices } from '../core/client-services.ts'
+import { overrideDefaults } from '../core/request/options.ts'
+import { resolvePolicy } from '../core/request/policy.ts'
+import { closeOnSignal } from '../core/signal-handler.ts'
+import { watchSlowAcquire } from '../core/slow-acquire.ts'
+import { ArgumentTypeError } from '../errors/errors.ts'
+import { Locks } from '../locks.ts'
+import { Log, type Logger } from '../log/log.ts'
+import { backgroundContext, callApplication, runInBackground } from '../runtime/async-context.ts'
+import { realRuntime, type Runtime } from '../runtime/runtime.ts'
+import { describeValue } from '../util/format.ts'
 import type { Duration } from '../validation/duration.ts'
 import {
   checkOptionNames,
@@ -12,21 +24,6 @@ import {
   parseFiniteDuration,
   parseLimit,
 } from '../validation/validate.ts'
-import { overrideDefaults } from '../core/request/options.ts'
-import { resolvePolicy } from '../core/request/policy.ts'
-import type { ClientLimits } from '../core/client-services.ts'
-import { createClientServices } from '../core/client-services.ts'
-import { watchReleaseRequests } from '../admin/request-release.ts'
-import { closeOnSignal } from '../core/signal-handler.ts'
-import { watchSlowAcquire } from '../core/slow-acquire.ts'
-import { Locks } from '../locks.ts'
-import { ArgumentTypeError } from '../errors/errors.ts'
-import { describeValue } from '../util/format.ts'
-import type { Logger } from '../log/log.ts'
-import { Log } from '../log/log.ts'
-import { backgroundContext, callApplication, runInBackground } from '../runtime/async-context.ts'
-import type { Runtime } from '../runtime/runtime.ts'
-import { realRuntime } from '../runtime/runtime.ts'
 
 /** Options for `connect()`. Durations that are numbers are milliseconds. */
 export interface ConnectOptions {

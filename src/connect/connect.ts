@@ -1,15 +1,21 @@
 /** The `connect` of the main entry point, which includes every backend but Kubernetes. */
+
 import { ETCD } from '../backends/etcd/definition.ts'
 import { FILE } from '../backends/file/definition.ts'
 import { MONGODB } from '../backends/mongodb/definition.ts'
 import { MYSQL } from '../backends/mysql/definition.ts'
 import { POSTGRES } from '../backends/postgres/definition.ts'
 import { REDIS } from '../backends/redis/definition.ts'
-import type { ConnectOptions, InternalLimits } from './config.ts'
 import type { Backend } from '../contract.ts'
-import type { ConnectArguments, EntryPoint, Target } from './select-backend.ts'
-import { connectWith, createBackendForTarget } from './select-backend.ts'
 import type { Locks } from '../locks.ts'
+import type { ConnectOptions, InternalLimits } from './config.ts'
+import {
+  type ConnectArguments,
+  connectWith,
+  createBackendForTarget,
+  type EntryPoint,
+  type Target,
+} from './select-backend.ts'
 
 const ALL_BACKENDS: EntryPoint = [REDIS, ETCD, MYSQL, MONGODB, POSTGRES, FILE]
 

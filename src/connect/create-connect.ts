@@ -1,13 +1,12 @@
 /** Creates the `connect` of an entry point for a custom store. */
-import type { Store } from '../store/index.ts'
-import { createStoreBackend } from '../store/index.ts'
+
 import type { BackendDefinition } from '../backend-kit/backend-definition.ts'
-import type { ConnectOptions } from './config.ts'
 import type { Backend } from '../contract.ts'
 import { ArgumentTypeError } from '../errors/errors.ts'
 import type { Locks } from '../locks.ts'
-import type { ConnectArguments } from './select-backend.ts'
-import { connectWith } from './select-backend.ts'
+import { createStoreBackend, type Store } from '../store/index.ts'
+import type { ConnectOptions } from './config.ts'
+import { type ConnectArguments, connectWith } from './select-backend.ts'
 
 /**
  * Tells {@link createConnect} how to create a store. Neither method may open a connection.

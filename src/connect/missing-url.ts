@@ -3,6 +3,7 @@
  * build tools load all modules without secrets. It never picks a store either, because locks that
  * are stored elsewhere would not exclude the other replicas. Instead, each operation fails.
  */
+
 import { LazyBackend } from '../backend-kit/lazy-backend.ts'
 import { MAX_URL_LENGTH, normalizeUrl } from '../backend-kit/url/parse-url.ts'
 import type { Backend } from '../contract.ts'

@@ -1,8 +1,9 @@
 /** Warns about clients that are created for each request and never closed. */
+
 import { formatUrl } from '../backend-kit/url/format-url.ts'
-import { isWorkerd } from '../runtime/is-workerd.ts'
 import type { Log } from '../log/log.ts'
 import { WarningLimiter } from '../log/warning-limiter.ts'
+import { isWorkerd } from '../runtime/is-workerd.ts'
 import { realRuntime } from '../runtime/runtime.ts'
 
 /** A client has one connection or more, and PostgreSQL allows 100 by default. */

@@ -1,28 +1,33 @@
 /** Implements `connect` for every entry point: selects the backend for a URL or a driver client. */
+
+import {
+  type BackendDefinition,
+  type BackendKind,
+  type BackendSettings,
+  SCHEMES_BY_KIND,
+} from '../backend-kit/backend-definition.ts'
+import { rejectUnsupportedClient } from '../backend-kit/unsupported-clients.ts'
+import { normalizeUrl } from '../backend-kit/url/parse-url.ts'
 import { memoryBackend } from '../backends/memory/index.ts'
 import type { MongoLike } from '../backends/mongodb/index.ts'
 import type { MysqlPool } from '../backends/mysql/url.ts'
 import type { PostgresLike } from '../backends/postgres/index.ts'
 import type { RedisLike } from '../backends/redis/index.ts'
-import type {
-  BackendDefinition,
-  BackendKind,
-  BackendSettings,
-} from '../backend-kit/backend-definition.ts'
-import { SCHEMES_BY_KIND } from '../backend-kit/backend-definition.ts'
-import { normalizeUrl } from '../backend-kit/url/parse-url.ts'
-import { rejectUnsupportedClient } from '../backend-kit/unsupported-clients.ts'
-import type { ConnectOptions, InternalLimits } from './config.ts'
-import { checkConnectOptions, createLocks, createLog, isConnectOptions } from './config.ts'
-import type { Backend } from '../contract.ts'
-import { REQUEST_TIMEOUT_MS } from '../contract.ts'
+import { type Backend, REQUEST_TIMEOUT_MS } from '../contract.ts'
 import { ArgumentTypeError, BackendError } from '../errors/errors.ts'
-import type { Locks } from '../locks.ts'
-import { getDependencies } from '../locks.ts'
+import { getDependencies, type Locks } from '../locks.ts'
 import { isWorkerd } from '../runtime/is-workerd.ts'
-import { checkArguments } from '../validation/check-arguments.ts'
 import { describeValue } from '../util/format.ts'
+import { checkArguments } from '../validation/check-arguments.ts'
 import { isObject } from '../validation/validate.ts'
+import {
+  checkConnectOptions,
+  type ConnectOptions,
+  createLocks,
+  createLog,
+  type InternalLimits,
+  isConnectOptions,
+} from './config.ts'
 import {
   DefaultFileBackend,
   createMissingUrlBackend,

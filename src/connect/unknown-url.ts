@@ -1,7 +1,8 @@
 /** Describes a string that no backend takes, and finds the servers that it may be meant for. */
+
 import type { ServerKind } from '../backend-kit/backend-definition.ts'
-import { suggestUrl } from '../backend-kit/url/suggest-url.ts'
 import { UPSTASH_ADVICE } from '../backend-kit/unsupported-clients.ts'
+import { suggestUrl } from '../backend-kit/url/suggest-url.ts'
 import { didYouMean } from '../util/format.ts'
 
 /** The name of each server, and what its usual port or socket looks like. */

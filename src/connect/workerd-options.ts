@@ -1,9 +1,9 @@
 /** Adapts a client to Cloudflare Workers, where timers and sockets belong to one request. */
-import type { ConnectOptions } from './config.ts'
+
 import { BackendError } from '../errors/errors.ts'
-import type { Identity, Runtime } from '../runtime/runtime.ts'
-import { realRuntime } from '../runtime/runtime.ts'
 import type { Logger } from '../log/log.ts'
+import { type Identity, realRuntime, type Runtime } from '../runtime/runtime.ts'
+import type { ConnectOptions } from './config.ts'
 
 declare const WebSocketPair: new () => { readonly 0: { readonly readyState: number } }
 

@@ -4,18 +4,23 @@
  *
  * The result is only a warning, because it is unknown whether the enclosing code awaits the waiter.
  */
+
 import { readAncestorPids } from '../runtime/procfs.ts'
 import { realRuntime } from '../runtime/runtime.ts'
-import { getEnclosingLocks } from './lock-context.ts'
-import type { LeaseHandle } from './lease/lease.ts'
-import type { Participant } from './request/owner-info.ts'
-import { inspectQueue } from './inspect.ts'
-import type { ResolvedOptions } from './request/options.ts'
-import { QUEUE_KINDS } from './request/options.ts'
 import type { ClientServices } from './client-services.ts'
-import type { OwnerMetadata, ParentLock } from './request/owner-info.ts'
-import { PARENT_PROCESS_LOCK, decodeOwnerInfo, isDetachedOwner } from './request/owner-info.ts'
 import { FAIL_FAST } from './dispatch/retrier.ts'
+import { inspectQueue } from './inspect.ts'
+import type { LeaseHandle } from './lease/lease.ts'
+import { getEnclosingLocks } from './lock-context.ts'
+import { QUEUE_KINDS, type ResolvedOptions } from './request/options.ts'
+import {
+  decodeOwnerInfo,
+  isDetachedOwner,
+  type OwnerMetadata,
+  PARENT_PROCESS_LOCK,
+  type ParentLock,
+  type Participant,
+} from './request/owner-info.ts'
 
 /**
  * Bounds the deadlock search: the most locks that it visits, and waiters that it reads per lock.

@@ -1,13 +1,17 @@
 /** Reads the state of one queue, once or by polling. */
+
 import type { InspectCommand, RequestSnapshot, QueueSnapshot } from '../contract.ts'
+import { isPermanentError } from '../errors/backoff.ts'
 import { ClosedError } from '../errors/errors.ts'
 import { withToJson } from '../util/json.ts'
 import type { ClientServices } from './client-services.ts'
-import { isPermanentError } from '../errors/backoff.ts'
-import type { Participant } from './request/owner-info.ts'
-import { decodeOwnerInfo, readPermits, sanitizeDurationMs } from './request/owner-info.ts'
-import type { AttemptOptions, RetryLimit } from './dispatch/retrier.ts'
-import { FAIL_FAST } from './dispatch/retrier.ts'
+import { type AttemptOptions, FAIL_FAST, type RetryLimit } from './dispatch/retrier.ts'
+import {
+  decodeOwnerInfo,
+  type Participant,
+  readPermits,
+  sanitizeDurationMs,
+} from './request/owner-info.ts'
 
 const POLL_INTERVAL_MS = 1000
 

@@ -4,9 +4,10 @@
  * Only critical sections such as `run` are tracked, because a lease from `acquire` can be passed to
  * other code. The context follows async calls, including those that are never awaited.
  */
+
 import { AsyncLocalStorage } from 'node:async_hooks'
-import type { InternalLease } from './lease/lease.ts'
 import type { ClientServices } from './client-services.ts'
+import type { InternalLease } from './lease/lease.ts'
 
 /**
  * One enclosing critical section. Other copies and versions of this package read these objects, so

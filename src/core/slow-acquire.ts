@@ -2,24 +2,24 @@
  * Reports what a slow acquisition is waiting for: as an event, or as a process warning if the event
  * has no subscriber. An uncontended lock never runs this code.
  */
+
+import { WarningLimiter } from '../log/warning-limiter.ts'
 import { addMs, msBetween } from '../runtime/instant.ts'
-import type { TimerHandle } from '../runtime/timer-queue.ts'
 import type { Runtime } from '../runtime/runtime.ts'
-import { findDeadlock } from './deadlock-detector.ts'
-import type { HoldfastEvents } from './lease/events.ts'
-import { channels, emit } from './lease/events.ts'
-import type { Participant } from './request/owner-info.ts'
-import { countWaiters, toParticipant } from './inspect.ts'
-import type { ClientServices } from './client-services.ts'
+import type { TimerHandle } from '../runtime/timer-queue.ts'
 import { escapeControlChars, formatOrdinal, formatElapsed } from '../util/format.ts'
-import type { Acquisition } from './wait/acquisition.ts'
+import type { ClientServices } from './client-services.ts'
+import { findDeadlock } from './deadlock-detector.ts'
+import { countWaiters, toParticipant } from './inspect.ts'
+import { channels, emit, type HoldfastEvents } from './lease/events.ts'
 import {
-  PARENT_PROCESS_LOCK,
+  describeOverdueHolder,
   isDetachedOwner,
   isForeignOwner,
-  describeOverdueHolder,
+  PARENT_PROCESS_LOCK,
+  type Participant,
 } from './request/owner-info.ts'
-import { WarningLimiter } from '../log/warning-limiter.ts'
+import type { Acquisition } from './wait/acquisition.ts'
 
 type WaitReport = Omit<HoldfastEvents['holdfast:slow-acquire'], 'lockName' | 'kind' | 'waitedMs'>
 

@@ -4,12 +4,12 @@
  *
  * @module holdfast/file
  */
+
 import { FILE } from '../backends/file/definition.ts'
 import type { ConnectOptions } from '../connect/config.ts'
+import { type ConnectArguments, connectWith } from '../connect/select-backend.ts'
 import type { Backend } from '../contract.ts'
 import type { Locks } from '../locks.ts'
-import type { ConnectArguments } from '../connect/select-backend.ts'
-import { connectWith } from '../connect/select-backend.ts'
 
 export * from './api.ts'
 

@@ -4,11 +4,11 @@
  *
  * @module holdfast/kubernetes
  */
-import type { Connect } from './store.ts'
-import { createConnect } from './store.ts'
+
 import { isKubeConfig, parseKubernetesUrl } from '../backends/kubernetes/kubeconfig.ts'
 import type { KubeConfigLike } from '../backends/kubernetes/load-config.ts'
 import { createKubernetesStore } from '../backends/kubernetes/store.ts'
+import { type Connect, createConnect } from './store.ts'
 
 export * from './store.ts'
 export type { KubeConfigLike } from '../backends/kubernetes/load-config.ts'

@@ -4,13 +4,13 @@
  *
  * @module holdfast/mongodb
  */
+
 import { MONGODB } from '../backends/mongodb/definition.ts'
 import type { MongoLike } from '../backends/mongodb/index.ts'
 import type { ConnectOptions } from '../connect/config.ts'
+import { type ConnectArguments, connectWith } from '../connect/select-backend.ts'
 import type { Backend } from '../contract.ts'
 import type { Locks } from '../locks.ts'
-import type { ConnectArguments } from '../connect/select-backend.ts'
-import { connectWith } from '../connect/select-backend.ts'
 
 export * from './api.ts'
 

@@ -4,13 +4,13 @@
  *
  * @module holdfast/postgres
  */
+
 import { POSTGRES } from '../backends/postgres/definition.ts'
 import type { PostgresLike } from '../backends/postgres/index.ts'
 import type { ConnectOptions } from '../connect/config.ts'
+import { type ConnectArguments, connectWith, type DrizzleLike } from '../connect/select-backend.ts'
 import type { Backend } from '../contract.ts'
 import type { Locks } from '../locks.ts'
-import type { ConnectArguments, DrizzleLike } from '../connect/select-backend.ts'
-import { connectWith } from '../connect/select-backend.ts'
 
 export * from './api.ts'
 

@@ -4,13 +4,13 @@
  *
  * @module holdfast/redis
  */
+
 import { REDIS } from '../backends/redis/definition.ts'
 import type { RedisLike } from '../backends/redis/index.ts'
 import type { ConnectOptions } from '../connect/config.ts'
+import { type ConnectArguments, connectWith } from '../connect/select-backend.ts'
 import type { Backend } from '../contract.ts'
 import type { Locks } from '../locks.ts'
-import type { ConnectArguments } from '../connect/select-backend.ts'
-import { connectWith } from '../connect/select-backend.ts'
 
 export * from './api.ts'
 

@@ -5,14 +5,13 @@
  *
  * @module holdfast/store
  */
-import type { Store } from '../store/index.ts'
-import { createStoreBackend } from '../store/index.ts'
+
 import { rejectUnsupportedClient } from '../backend-kit/unsupported-clients.ts'
-import type { ConnectOptions } from '../connect/config.ts'
-import { checkConnectOptions } from '../connect/config.ts'
-import type { Backend } from '../contract.ts'
+import { checkConnectOptions, type ConnectOptions } from '../connect/config.ts'
 import { connectWith, isBackend } from '../connect/select-backend.ts'
+import type { Backend } from '../contract.ts'
 import type { Locks } from '../locks.ts'
+import { createStoreBackend, type Store } from '../store/index.ts'
 import { checkArguments } from '../validation/check-arguments.ts'
 
 export * from './api.ts'

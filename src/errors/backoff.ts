@@ -1,6 +1,6 @@
 /** The retry policy for failed commands: which errors are retried, and after what delay. */
-import type { BackendErrorCode } from './errors.ts'
-import { BackendError, UnavailableError } from './errors.ts'
+
+import { BackendError, type BackendErrorCode, UnavailableError } from './errors.ts'
 
 const INITIAL_BACKOFF_MS = 50
 const MAX_BACKOFF_MS = 2000

@@ -5,9 +5,10 @@
  * A class is public only if it has fields of its own. The others exist for `instanceof` inside
  * holdfast, and users see them as their base class.
  */
-import { brandErrors } from './brand-errors.ts'
+
 import { escapeMessage, formatDuration } from '../util/format.ts'
 import { toJsonRecord } from '../util/json.ts'
+import { brandErrors } from './brand-errors.ts'
 
 /**
  * The base class of all holdfast errors, except those for invalid arguments. To narrow an error by

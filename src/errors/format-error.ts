@@ -1,6 +1,6 @@
-import { BackendError, HoldfastError } from './errors.ts'
-import { getErrorCode, getErrorMessage } from './error-info.ts'
 import { escapeControlChars, redactTokens } from '../util/format.ts'
+import { getErrorCode, getErrorMessage } from './error-info.ts'
+import { BackendError, HoldfastError } from './errors.ts'
 
 /** Bounds a long chain of causes, and ends a cyclic one. */
 const MAX_CAUSES = 8

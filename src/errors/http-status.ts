@@ -1,6 +1,6 @@
 /** Maps errors to HTTP status codes. */
-import type { HoldfastErrorCode } from './errors.ts'
-import { isHoldfastError } from './errors.ts'
+
+import { type HoldfastErrorCode, isHoldfastError } from './errors.ts'
 
 /** An outage, a shutdown or an operator has ended the call, which may succeed later or elsewhere. */
 const UNAVAILABLE_CODES: ReadonlySet<HoldfastErrorCode> = new Set([

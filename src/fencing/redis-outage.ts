@@ -4,6 +4,7 @@
  * The error alone does not show that: ioredis rejects a command in flight with the same error as
  * one in its offline queue. So the client must also have been offline from the call until the error.
  */
+
 import type { RedisLike } from '../backends/redis/drivers/clients.ts'
 import { getErrorMessage } from '../errors/error-info.ts'
 

@@ -4,27 +4,30 @@
  * For each lock, a hash next to the data stores the greatest accepted exclusive token in the field
  * `x`, and the greatest accepted token of any mode in `s`. See `token-rule.ts` for the rule.
  */
-import type { RunScript, Script } from '../backends/redis/drivers/connection.ts'
+
 import type { RedisLike } from '../backends/redis/drivers/clients.ts'
-import { createScript } from '../backends/redis/drivers/connection.ts'
+import { createScript, type RunScript, type Script } from '../backends/redis/drivers/connection.ts'
 import { createScriptRunner } from '../backends/redis/drivers/index.ts'
 import { SCRIPT_CHECK_ERROR, toRedisBackendError } from '../backends/redis/errors.ts'
 import type { MultiLease } from '../core/lease/lease.ts'
+import { getErrorMessage } from '../errors/error-info.ts'
+import {
+  ArgumentTypeError,
+  BackendError,
+  StaleFencingTokenError,
+  UnavailableError,
+} from '../errors/errors.ts'
+import { describeValue } from '../util/format.ts'
 import type { Duration } from '../validation/duration.ts'
-import { ArgumentTypeError, BackendError, StaleFencingTokenError } from '../errors/errors.ts'
-import { UnavailableError } from '../errors/errors.ts'
+import { warnIfInSeconds } from '../validation/unit-warning.ts'
 import {
   checkOptionNames,
   parseFiniteDuration,
   parsePositiveDuration,
 } from '../validation/validate.ts'
-import { describeValue } from '../util/format.ts'
-import { getErrorMessage } from '../errors/error-info.ts'
-import { warnIfInSeconds } from '../validation/unit-warning.ts'
 import { processLog } from './process-log.ts'
 import { getOutage, isUnsent } from './redis-outage.ts'
-import type { Holder, ValidatedHolder } from './token-rule.ts'
-import { listHolders, validateHolder } from './token-rule.ts'
+import { type Holder, listHolders, type ValidatedHolder, validateHolder } from './token-rule.ts'
 
 /** An argument of a Redis command. Numbers are sent as strings. */
 export type RedisValue = string | number | bigint

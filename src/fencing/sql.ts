@@ -12,20 +12,24 @@
  *
  * The guard never reads `checked_at`. It lets an operator delete the rows of unused names.
  */
-import type { MultiLease } from '../core/lease/lease.ts'
-import { ArgumentTypeError, BackendError, StaleFencingTokenError } from '../errors/errors.ts'
+
 import {
   DEFAULT_SCHEMA,
   SCHEMA_NAME_RULE,
   formatCreateSchema,
   getPostgresNamespace,
 } from '../backends/postgres/namespace.ts'
-import { checkFunction, checkOneOf, checkOptionNames } from '../validation/validate.ts'
-import type { PostgresFencingOptions } from './idle-timeout.ts'
-import { formatIdleTimeoutColumn, parseIdleTimeout, resolveIdleTimeoutMs } from './idle-timeout.ts'
-import type { Holder, ValidatedHolder } from './token-rule.ts'
-import { listHolders, validateHolder } from './token-rule.ts'
+import type { MultiLease } from '../core/lease/lease.ts'
+import { ArgumentTypeError, BackendError, StaleFencingTokenError } from '../errors/errors.ts'
 import { describeValue } from '../util/format.ts'
+import { checkFunction, checkOneOf, checkOptionNames } from '../validation/validate.ts'
+import {
+  formatIdleTimeoutColumn,
+  parseIdleTimeout,
+  type PostgresFencingOptions,
+  resolveIdleTimeoutMs,
+} from './idle-timeout.ts'
+import { type Holder, listHolders, type ValidatedHolder, validateHolder } from './token-rule.ts'
 
 /** The databases that {@link sqlGuard} supports. `'mysql'` also covers MariaDB. */
 export type SqlDialect = 'postgres' | 'sqlite' | 'mysql'

@@ -11,12 +11,13 @@
  *
  * `redis.ts` and `sql.ts` implement the rule in Lua and SQL. One test suite covers all guards.
  */
+
 import type { InternalLease, MultiLease } from '../core/lease/lease.ts'
 import type { Mode } from '../core/request/options.ts'
-import { compareByName } from '../util/compare-by-name.ts'
-import { checkName, checkPrefix, checkType, isObject } from '../validation/validate.ts'
 import { ArgumentRangeError, ArgumentTypeError } from '../errors/errors.ts'
+import { compareByName } from '../util/compare-by-name.ts'
 import { describeValue } from '../util/format.ts'
+import { checkName, checkPrefix, checkType, isObject } from '../validation/validate.ts'
 
 /**
  * The lock holder on whose behalf a guard accesses a resource. Every `Lease` and `DetachedLease` is

@@ -1,14 +1,14 @@
 /** One attempt at a job, from the record of its start until that of its outcome. */
+
 import type { ClientServices } from '../core/client-services.ts'
-import type { LeaseHandle } from '../core/lease/lease.ts'
 import { FAIL_FAST } from '../core/dispatch/retrier.ts'
-import { HoldfastError, LeaseLostError } from '../errors/errors.ts'
-import { addMs } from '../runtime/instant.ts'
+import type { LeaseHandle } from '../core/lease/lease.ts'
 import { getBackoffMs, isPermanentError, isServerError, withJitter } from '../errors/backoff.ts'
 import { getErrorMessage } from '../errors/error-info.ts'
+import { HoldfastError, LeaseLostError } from '../errors/errors.ts'
+import { addMs } from '../runtime/instant.ts'
 import type { JobLog, NewRecord } from './log.ts'
-import type { Attempt, StoredRecord } from './records.ts'
-import { getOriginalAt } from './records.ts'
+import { type Attempt, getOriginalAt, type StoredRecord } from './records.ts'
 
 interface Outcome {
   readonly record: NewRecord

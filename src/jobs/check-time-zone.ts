@@ -1,4 +1,5 @@
 /** Validates the time zone of a schedule. */
+
 import { ArgumentRangeError } from '../errors/errors.ts'
 import { describeValue } from '../util/format.ts'
 import { checkLength, checkType } from '../validation/validate.ts'

@@ -15,47 +15,60 @@
  *
  * The time comes from the server. By their own clocks, the fastest replica would always win.
  */
+
 import type { ClientServices } from '../core/client-services.ts'
+import { isHeldByEnclosingCode } from '../core/deadlock-detector.ts'
+import { FAIL_FAST, type RetryLimit } from '../core/dispatch/retrier.ts'
 import type { LeaseHandle } from '../core/lease/lease.ts'
-import type { ResolvedOptions } from '../core/request/options.ts'
-import { EXCLUSIVE_LOCK_TYPE, resolveOptions } from '../core/request/options.ts'
+import {
+  EXCLUSIVE_LOCK_TYPE,
+  type ResolvedOptions,
+  resolveOptions,
+} from '../core/request/options.ts'
 import type { Participant } from '../core/request/owner-info.ts'
 import { toStoredError } from '../core/request/stored-error.ts'
-import type { RetryLimit } from '../core/dispatch/retrier.ts'
-import { FAIL_FAST } from '../core/dispatch/retrier.ts'
-import { isHeldByEnclosingCode } from '../core/deadlock-detector.ts'
-import { HoldfastError, LockBusyError, UnavailableError } from '../errors/errors.ts'
-import type { TimeoutInstant } from '../runtime/instant.ts'
-import { addMs, DISTANT_PAST, msBetween } from '../runtime/instant.ts'
-import { onAbort } from '../util/abort.ts'
 import { isTimeout } from '../errors/backoff.ts'
 import { getErrorCode, getErrorMessage, isLockBusyError } from '../errors/error-info.ts'
-import { checkOptionalBoolean } from '../validation/validate.ts'
+import { HoldfastError, LockBusyError, UnavailableError } from '../errors/errors.ts'
 import { acquireWithEnclosingLocks } from '../primitives/acquire-in-context.ts'
 import type { LockClientDependencies } from '../primitives/lockable.ts'
+import { addMs, DISTANT_PAST, msBetween, type TimeoutInstant } from '../runtime/instant.ts'
+import { onAbort } from '../util/abort.ts'
+import { checkOptionalBoolean } from '../validation/validate.ts'
 import { JobClaim } from './attempt.ts'
-import type { NewRecord } from './log.ts'
-import { JobLog } from './log.ts'
-import type { JobState } from './history.ts'
-import { MAX_CLOCK_SKEW_MS, moveDueAt, selectObsolete, summarize } from './history.ts'
-import type { Attempt, AttemptRecord, Entry, LogSnapshot } from './records.ts'
-import type { RetryLimits, StoredRecord } from './records.ts'
 import {
+  type Calendar,
+  createCachedCalendar,
+  type Period,
+  resolveSchedule,
+  type Schedule,
+} from './cron.ts'
+import {
+  type JobState,
+  MAX_CLOCK_SKEW_MS,
+  moveDueAt,
+  selectObsolete,
+  summarize,
+} from './history.ts'
+import { JobLog, type NewRecord } from './log.ts'
+import {
+  type Attempt,
+  type AttemptRecord,
+  type Entry,
   findLatest,
   getOriginalAt,
   getRecordTtlMs,
   hasSchedule,
+  type LogSnapshot,
+  type RetryLimits,
+  type StoredRecord,
   toJobAttempt,
   toJobOperation,
 } from './records.ts'
-import type { Expectations, JobWarner } from './reporter.ts'
-import { JobReporter } from './reporter.ts'
+import { type Expectations, JobReporter, type JobWarner } from './reporter.ts'
 import type { Slot } from './slots.ts'
-import type { JobLockMetadata } from './status.ts'
-import { readHolder, toJobRun } from './status.ts'
+import { type JobLockMetadata, readHolder, toJobRun } from './status.ts'
 import type { JobOptions, JobSkip } from './types.ts'
-import type { Calendar, Period, Schedule } from './cron.ts'
-import { createCachedCalendar, resolveSchedule } from './cron.ts'
 
 /** An external trigger that is this early waits for its occurrence, instead of skipping. */
 const MAX_EARLY_MS = 5000

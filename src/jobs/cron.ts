@@ -1,10 +1,11 @@
 /** Divides time into periods, each from one occurrence of a schedule to the next. */
+
 import { Cron } from 'croner'
-import { ArgumentRangeError, ArgumentTypeError } from '../errors/errors.ts'
-import type { Duration } from '../validation/duration.ts'
 import { getErrorMessage } from '../errors/error-info.ts'
+import { ArgumentRangeError, ArgumentTypeError } from '../errors/errors.ts'
 import { describeValue } from '../util/format.ts'
 import { DAY_MS } from '../util/time-units.ts'
+import type { Duration } from '../validation/duration.ts'
 import { checkLength, checkType, parseFiniteDuration } from '../validation/validate.ts'
 import { checkTimeZone, refuseMisleadingZone } from './check-time-zone.ts'
 import { unwrapRanges } from './unwrap-ranges.ts'

@@ -1,13 +1,13 @@
 /** Follows an operator's trigger to the attempt that serves it. */
-import { pollQueueSnapshots } from '../core/inspect.ts'
+
 import { FAIL_FAST } from '../core/dispatch/retrier.ts'
-import type { LockClientDependencies } from '../primitives/lockable.ts'
+import { pollQueueSnapshots } from '../core/inspect.ts'
 import { isPermanentError } from '../errors/backoff.ts'
+import type { LockClientDependencies } from '../primitives/lockable.ts'
 import { findAttemptOfTrigger, selectPendingTriggers } from './history.ts'
 import { JobLog } from './log.ts'
 import type { StoredTrigger } from './operations.ts'
-import type { AttemptRecord, JobRecord } from './records.ts'
-import { isAttempt } from './records.ts'
+import { type AttemptRecord, isAttempt, type JobRecord } from './records.ts'
 import { readHolder } from './status.ts'
 
 /**

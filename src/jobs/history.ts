@@ -1,9 +1,20 @@
 /** What the records of a job's log say about one schedule, and which of them are still needed. */
+
 import { DAY_MS } from '../util/time-units.ts'
 import type { Calendar, Period, Schedule } from './cron.ts'
-import type { Attempt, AttemptRecord, Entry, JobRecord } from './records.ts'
-import type { LogSnapshot, RetryLimits } from './records.ts'
-import { findLatest, getOriginalAt, isAttempt, isTrigger, tryCreateCalendar } from './records.ts'
+import {
+  type Attempt,
+  type AttemptRecord,
+  type Entry,
+  findLatest,
+  getOriginalAt,
+  isAttempt,
+  isTrigger,
+  type JobRecord,
+  type LogSnapshot,
+  type RetryLimits,
+  tryCreateCalendar,
+} from './records.ts'
 import { moveOccurrence } from './zones.ts'
 
 /** How far another clock may be ahead without being wrong. The default of Kerberos. */

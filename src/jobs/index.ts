@@ -17,19 +17,24 @@
  * | `follow.ts`      | what has become of an operator's trigger                |
  * | `wake-ups.ts`    | how idle replicas learn of an operation                 |
  */
+
 import type { ClientServices } from '../core/client-services.ts'
 import type { InternalLease } from '../core/lease/lease.ts'
 import { getEnclosingLocksOfClient } from '../core/lock-context.ts'
 import { formatQueueName } from '../core/request/options.ts'
 import { ClosedError, HoldfastError, LeaseLostError } from '../errors/errors.ts'
+import { replaceTask } from '../primitives/background-task.ts'
+import {
+  abortRemainingWork,
+  type LockClientDependencies,
+  runAndRelease,
+  warnOfLossAfterCommit,
+} from '../primitives/lockable.ts'
 import { checkArguments } from '../validation/check-arguments.ts'
 import { parseDuration } from '../validation/duration.ts'
 import { checkNotGenerator, finishWork } from '../validation/unfinished-work.ts'
 import { warnIfWaitInSeconds } from '../validation/unit-warning.ts'
 import { checkOptionNames } from '../validation/validate.ts'
-import { replaceTask } from '../primitives/background-task.ts'
-import type { LockClientDependencies } from '../primitives/lockable.ts'
-import { abortRemainingWork, runAndRelease, warnOfLossAfterCommit } from '../primitives/lockable.ts'
 import type { JobClaim } from './attempt.ts'
 import { JobCoordinator } from './coordinator.ts'
 import { JobScheduler, parseStartOptions } from './scheduler.ts'

@@ -2,18 +2,18 @@
  * Reads and writes the log of one job. A record is a shared, detached request in the queue
  * `job:NAME`, so backends need no extra command.
  */
-import { inspectQueue } from '../core/inspect.ts'
+
+import { createSharedRequest } from '../command.ts'
 import type { Command, QueueSnapshot, RequestRef } from '../contract.ts'
 import type { ClientServices } from '../core/client-services.ts'
+import type { RetryLimit } from '../core/dispatch/retrier.ts'
+import { inspectQueue } from '../core/inspect.ts'
 import type { OwnerInfo } from '../core/request/owner-info.ts'
 import { deriveOwnerToken } from '../core/request/owner-token.ts'
-import type { RetryLimit } from '../core/dispatch/retrier.ts'
 import { UnavailableError } from '../errors/errors.ts'
-import { addMs } from '../runtime/instant.ts'
 import type { LockClientDependencies } from '../primitives/lockable.ts'
-import { createSharedRequest } from '../command.ts'
-import type { LogSnapshot, StoredRecord } from './records.ts'
-import { isTrigger, parseRecords } from './records.ts'
+import { addMs } from '../runtime/instant.ts'
+import { isTrigger, type LogSnapshot, parseRecords, type StoredRecord } from './records.ts'
 
 const QUEUE_PREFIX = 'job:'
 

@@ -1,6 +1,9 @@
 /** What operators do to a job: pause, resume, trigger and remove it. */
+
 import { listQueues } from '../core/inspect.ts'
 import { ArgumentRangeError, ArgumentTypeError, HoldfastError } from '../errors/errors.ts'
+import { registerTasks } from '../primitives/background-task.ts'
+import type { LockClientDependencies } from '../primitives/lockable.ts'
 import { describeValue, didYouMean } from '../util/format.ts'
 import { DAY_MS } from '../util/time-units.ts'
 import {
@@ -9,22 +12,22 @@ import {
   checkOptionalString,
   isDate,
 } from '../validation/validate.ts'
-import { registerTasks } from '../primitives/background-task.ts'
-import type { LockClientDependencies } from '../primitives/lockable.ts'
 import type { Calendar, Period } from './cron.ts'
-import type { History } from './history.ts'
-import { MAX_RERUNS, selectPendingTriggers, summarize } from './history.ts'
+import { type History, MAX_RERUNS, selectPendingTriggers, summarize } from './history.ts'
 import { getLogQueueName, JobLog } from './log.ts'
-import type { JobRecord, LogSnapshot, Operation } from './records.ts'
 import {
   findLatest,
   getRecordTtlMs,
   isAttempt,
   isRemoved,
   isTrigger,
+  type JobRecord,
+  type LogSnapshot,
+  type Operation,
   parseRecords,
+  RECORD_RETENTION_MS,
+  tryCreateCalendar,
 } from './records.ts'
-import { RECORD_RETENTION_MS, tryCreateCalendar } from './records.ts'
 import type { JobOperationOptions, JobTriggerOptions } from './types.ts'
 import { wakeReplicas } from './wake-ups.ts'
 import { moveOccurrence } from './zones.ts'

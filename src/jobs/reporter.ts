@@ -1,14 +1,19 @@
 /** The events and warnings of one job in one process. */
+
 import type { ClientServices } from '../core/client-services.ts'
-import type { JobEvent } from '../core/lease/events.ts'
-import { channels } from '../core/lease/events.ts'
+import { channels, type JobEvent } from '../core/lease/events.ts'
 import type { LeaseHandle } from '../core/lease/lease.ts'
-import { formatElapsed } from '../util/format.ts'
 import { WarningLimiter } from '../log/warning-limiter.ts'
+import { formatElapsed } from '../util/format.ts'
 import type { Calendar, Period } from './cron.ts'
 import type { JobState } from './history.ts'
-import type { AttemptRecord, LogSnapshot, RetryLimits } from './records.ts'
-import { findLatest, getOriginalAt } from './records.ts'
+import {
+  type AttemptRecord,
+  findLatest,
+  getOriginalAt,
+  type LogSnapshot,
+  type RetryLimits,
+} from './records.ts'
 import { OVERDUE_SHARE } from './status.ts'
 
 /** A clock that is ahead by more is reported. */

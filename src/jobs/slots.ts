@@ -1,4 +1,5 @@
 /** Implements `jobConcurrency`: the attempts of one client take turns, in the order in which they ask. */
+
 import type { ClientServices } from '../core/client-services.ts'
 
 interface Queue {

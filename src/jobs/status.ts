@@ -1,19 +1,24 @@
 /** What operators see of a job. */
+
+import type { RetryLimit } from '../core/dispatch/retrier.ts'
 import { inspectQueue, listQueues, toParticipant } from '../core/inspect.ts'
 import { formatQueueName } from '../core/request/options.ts'
-import type { Participant } from '../core/request/owner-info.ts'
-import { toSafeString } from '../core/request/owner-info.ts'
-import type { RetryLimit } from '../core/dispatch/retrier.ts'
-import { checkFullName } from '../validation/validate.ts'
+import { type Participant, toSafeString } from '../core/request/owner-info.ts'
 import { registerTasks } from '../primitives/background-task.ts'
 import type { LockClientDependencies } from '../primitives/lockable.ts'
+import { checkFullName } from '../validation/validate.ts'
 import { isInterval } from './cron.ts'
-import type { History } from './history.ts'
-import { getRetryAt, summarize } from './history.ts'
+import { getRetryAt, type History, summarize } from './history.ts'
 import { getLogQueueName, JobLog } from './log.ts'
-import type { AttemptRecord, LogSnapshot } from './records.ts'
-import { findLatest, isRemoved, tryCreateCalendar } from './records.ts'
-import { toJobAttempt, toJobOperation } from './records.ts'
+import {
+  type AttemptRecord,
+  findLatest,
+  isRemoved,
+  type LogSnapshot,
+  toJobAttempt,
+  toJobOperation,
+  tryCreateCalendar,
+} from './records.ts'
 import type { JobAttempt, JobRun, JobStatus } from './types.ts'
 
 /** A run is overdue just before it has taken a whole period, so that the next call reports it. */

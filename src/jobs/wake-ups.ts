@@ -7,11 +7,12 @@
  * forgotten. So the first poll that succeeds after a sign of a restart wakes all jobs, each of which
  * records its schedule again if that is missing.
  */
-import { inspectQueue } from '../core/inspect.ts'
-import type { ClientServices } from '../core/client-services.ts'
-import { runWithoutLocks } from '../core/lock-context.ts'
-import { FAIL_FAST } from '../core/dispatch/retrier.ts'
+
 import { createSharedRequest } from '../command.ts'
+import type { ClientServices } from '../core/client-services.ts'
+import { FAIL_FAST } from '../core/dispatch/retrier.ts'
+import { inspectQueue } from '../core/inspect.ts'
+import { runWithoutLocks } from '../core/lock-context.ts'
 import { Sleeper } from './sleeper.ts'
 
 /** Without the client's prefix, because an operator may name the same job with another one. */

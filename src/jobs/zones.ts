@@ -1,7 +1,7 @@
 /** With the same `cron`, the run for 02:00 on the 5th is one occurrence in every time zone. */
+
 import { DAY_MS } from '../util/time-units.ts'
-import type { Schedule } from './cron.ts'
-import { createCachedCalendar } from './cron.ts'
+import { createCachedCalendar, type Schedule } from './cron.ts'
 import { getOffsetMs } from './utc-offset.ts'
 
 /**

@@ -1,6 +1,7 @@
 /** Routes a client's warnings and debug messages to its logger, to `NODE_DEBUG`, or to Node. */
-import { HoldfastError } from '../errors/errors.ts'
+
 import { getErrorCode } from '../errors/error-info.ts'
+import { HoldfastError } from '../errors/errors.ts'
 import { escapeControlChars, escapeMessage, formatDuration } from '../util/format.ts'
 import { WarningLimiter } from './warning-limiter.ts'
 

@@ -3,17 +3,17 @@
  * enclosing lease on the same lock was lost. If that lease is still held, the wait is reported as a
  * possible self-deadlock.
  */
-import { LockBusyError, isRefusedTry } from '../errors/errors.ts'
-import type { LockFrame } from '../core/lock-context.ts'
-import { getEnclosingLocks } from '../core/lock-context.ts'
+
+import type { ClientServices } from '../core/client-services.ts'
+import { describeSelfDeadlock } from '../core/deadlock-detector.ts'
 import { acquireTracingChannel } from '../core/lease/events.ts'
 import type { LeaseHandle, InternalLease } from '../core/lease/lease.ts'
-import type { ResolvedOptions } from '../core/request/options.ts'
-import type { ClientServices } from '../core/client-services.ts'
-import type { Caller } from '../core/wait/acquisition.ts'
-import type { OwnerInfo } from '../core/request/owner-info.ts'
+import { getEnclosingLocks, type LockFrame } from '../core/lock-context.ts'
 import { traceChannel } from '../core/request/lock-trace.ts'
-import { describeSelfDeadlock } from '../core/deadlock-detector.ts'
+import type { ResolvedOptions } from '../core/request/options.ts'
+import type { OwnerInfo } from '../core/request/owner-info.ts'
+import type { Caller } from '../core/wait/acquisition.ts'
+import { LockBusyError, isRefusedTry } from '../errors/errors.ts'
 import { traceAcquisition } from './trace-acquisition.ts'
 
 /** What a primitive adds to the description of its caller. */

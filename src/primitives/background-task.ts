@@ -3,6 +3,7 @@
  * would otherwise keep running the old code after a hot reload. Two in one synchronous stretch of
  * code are no reload, but a loop that gives all its tasks one name.
  */
+
 import type { ClientServices } from '../core/client-services.ts'
 import { ArgumentTypeError } from '../errors/errors.ts'
 

@@ -1,24 +1,24 @@
 /** Campaigns in the background, and reports terms through callbacks, as client-go's `leaderelection`. */
+
 import { AsyncLocalStorage } from 'node:async_hooks'
 import type { ClientServices } from '../core/client-services.ts'
-import type { CampaignStatus } from '../core/lease/events.ts'
 import {
   campaignFailureChannel,
+  type CampaignStatus,
   campaignStatusChannel,
   leaderFailureChannel,
 } from '../core/lease/events.ts'
 import type { Lease, LeaseHandle } from '../core/lease/lease.ts'
-import type { LeaseOptions } from '../core/request/options.ts'
-import type { HoldfastError, LeaseLostError } from '../errors/errors.ts'
-import { onAbort } from '../util/abort.ts'
-import { getErrorCode } from '../errors/error-info.ts'
-import { checkNotLazy, finishWork } from '../validation/unfinished-work.ts'
-import type { BackgroundTask } from './background-task.ts'
-import { replaceTask } from './background-task.ts'
-import type { Leader } from './leader.ts'
 import { runInLockContext } from '../core/lock-context.ts'
-import { isCausedByAbort } from './lockable.ts'
+import type { LeaseOptions } from '../core/request/options.ts'
+import { getErrorCode } from '../errors/error-info.ts'
+import type { HoldfastError, LeaseLostError } from '../errors/errors.ts'
 import { formatError, getStackFrames } from '../errors/format-error.ts'
+import { onAbort } from '../util/abort.ts'
+import { checkNotLazy, finishWork } from '../validation/unfinished-work.ts'
+import { type BackgroundTask, replaceTask } from './background-task.ts'
+import type { Leader } from './leader.ts'
+import { isCausedByAbort } from './lockable.ts'
 
 /**
  * Options for `election.campaign()`. A callback may be async. An error that the abort of

@@ -3,13 +3,13 @@
  * record of a job, that of a failed term is a shared, detached request in a queue of its own, so
  * backends need no extra command. It is never removed, and expires within 20 s.
  */
+
+import { createSharedRequest } from '../command.ts'
 import type { QueueSnapshot } from '../contract.ts'
 import type { ClientServices } from '../core/client-services.ts'
 import type { ResolvedOptions } from '../core/request/options.ts'
-import type { OwnerInfo } from '../core/request/owner-info.ts'
-import { decodeOwnerInfo } from '../core/request/owner-info.ts'
+import { decodeOwnerInfo, type OwnerInfo } from '../core/request/owner-info.ts'
 import { toStoredError } from '../core/request/stored-error.ts'
-import { createSharedRequest } from '../command.ts'
 
 /** A leader that has lasted this long has recovered from earlier failures. */
 export const STABLE_TERM_MS = 10_000

@@ -1,10 +1,9 @@
 /** Reads and observes the leader of an election, without becoming a candidate. */
-import type { PollOptions } from '../core/inspect.ts'
-import { inspectQueue, pollQueueSnapshots } from '../core/inspect.ts'
+
 import type { QueueSnapshot } from '../contract.ts'
 import type { ClientServices } from '../core/client-services.ts'
-import type { OwnerInfo } from '../core/request/owner-info.ts'
-import { decodeOwnerInfo } from '../core/request/owner-info.ts'
+import { inspectQueue, type PollOptions, pollQueueSnapshots } from '../core/inspect.ts'
+import { decodeOwnerInfo, type OwnerInfo } from '../core/request/owner-info.ts'
 import { withToJson } from '../util/json.ts'
 
 /** The leader of an election, as seen by an observer. */

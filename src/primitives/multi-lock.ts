@@ -1,20 +1,26 @@
 /** Locks on several names, which are acquired all or nothing. See `multi-acquisition.ts`. */
-import type { LeaseInstant } from '../runtime/instant.ts'
-import { DISTANT_PAST, earliest, msBetween, NEVER } from '../runtime/instant.ts'
-import { DeadlineController, onAbort } from '../util/abort.ts'
-import { checkArguments } from '../validation/check-arguments.ts'
-import { compareByName } from '../util/compare-by-name.ts'
-import type { Duration } from '../validation/duration.ts'
-import type { LeaseLostError } from '../errors/errors.ts'
-import { ArgumentRangeError, ArgumentTypeError } from '../errors/errors.ts'
-import type { LeaseHandle, InternalLease, MultiLease } from '../core/lease/lease.ts'
-import { BaseLeaseHandle } from '../core/lease/lease.ts'
-import { CallDeadline } from '../core/request/call-deadline.ts'
-import type { LockTrace } from '../core/request/lock-trace.ts'
-import { traceChannel } from '../core/request/lock-trace.ts'
-import type { AcquireOptions, ResolvedOptions } from '../core/request/options.ts'
-import { EXCLUSIVE_LOCK_TYPE, resolveOptions } from '../core/request/options.ts'
+
 import type { ReleaseOutcome } from '../core/lease/held-lock.ts'
+import {
+  BaseLeaseHandle,
+  type InternalLease,
+  type LeaseHandle,
+  type MultiLease,
+} from '../core/lease/lease.ts'
+import { CallDeadline } from '../core/request/call-deadline.ts'
+import { type LockTrace, traceChannel } from '../core/request/lock-trace.ts'
+import {
+  type AcquireOptions,
+  EXCLUSIVE_LOCK_TYPE,
+  type ResolvedOptions,
+  resolveOptions,
+} from '../core/request/options.ts'
+import { ArgumentRangeError, ArgumentTypeError, type LeaseLostError } from '../errors/errors.ts'
+import { DISTANT_PAST, earliest, type LeaseInstant, msBetween, NEVER } from '../runtime/instant.ts'
+import { DeadlineController, onAbort } from '../util/abort.ts'
+import { compareByName } from '../util/compare-by-name.ts'
+import { checkArguments } from '../validation/check-arguments.ts'
+import type { Duration } from '../validation/duration.ts'
 import type { LockClientDependencies } from './lockable.ts'
 import { MultiAcquisition } from './multi-acquisition.ts'
 import { traceAcquisition } from './trace-acquisition.ts'

@@ -1,11 +1,16 @@
 /** Mutexes and read-write locks. */
+
 import type { LeaseHandle } from '../core/lease/lease.ts'
-import type { AcquireOptions, LockType } from '../core/request/options.ts'
-import { EXCLUSIVE_LOCK_TYPE, SHARED_LOCK_TYPE, resolveOptions } from '../core/request/options.ts'
+import {
+  type AcquireOptions,
+  EXCLUSIVE_LOCK_TYPE,
+  type LockType,
+  resolveOptions,
+  SHARED_LOCK_TYPE,
+} from '../core/request/options.ts'
 import { checkArguments } from '../validation/check-arguments.ts'
-import type { LockClientDependencies, Lockable } from './lockable.ts'
-import { createLockable } from './lockable.ts'
 import { acquireWithEnclosingLocks } from './acquire-in-context.ts'
+import { createLockable, type Lockable, type LockClientDependencies } from './lockable.ts'
 
 /** Acquires a lock on one name, which is a mutex unless `lockType` says otherwise. */
 export function acquireLock(

@@ -1,16 +1,16 @@
 /** Counting semaphores: each holder takes one or more of a limited number of permits. */
+
 import type { LeaseHandle } from '../core/lease/lease.ts'
-import type { AcquireOptions } from '../core/request/options.ts'
 import {
   ACQUIRE_OPTION_NAMES,
+  type AcquireOptions,
   createSemaphoreLockType,
   MAX_SEMAPHORE_LIMIT,
   resolveOptions,
 } from '../core/request/options.ts'
 import { checkName, parseCount } from '../validation/validate.ts'
-import type { Lockable, LockClientDependencies } from './lockable.ts'
-import { createLockable } from './lockable.ts'
 import { acquireWithEnclosingLocks } from './acquire-in-context.ts'
+import { createLockable, type Lockable, type LockClientDependencies } from './lockable.ts'
 
 /** Options for acquiring permits from a semaphore. */
 export interface SemaphoreOptions extends AcquireOptions {

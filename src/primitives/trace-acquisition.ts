@@ -1,11 +1,11 @@
 /** Reports one call, on one or several names, to a tracer. Only runs if a tracer has subscribed. */
-import { classifyFailure } from '../core/wait/acquire-loop.ts'
+
 import type { InternalLease } from '../core/lease/lease.ts'
-import type { LockTrace, TracedCall } from '../core/request/lock-trace.ts'
-import { traceChannel } from '../core/request/lock-trace.ts'
+import { type LockTrace, traceChannel, type TracedCall } from '../core/request/lock-trace.ts'
 import type { ResolvedOptions } from '../core/request/options.ts'
-import type { Log } from '../log/log.ts'
+import { classifyFailure } from '../core/wait/acquire-loop.ts'
 import { formatError } from '../errors/format-error.ts'
+import type { Log } from '../log/log.ts'
 
 /**
  * Traces an acquisition, and then its lease.

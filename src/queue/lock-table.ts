@@ -18,24 +18,26 @@
  * clock and the clock of the client that sent the current command. Otherwise a forward jump of the
  * server's clock would grant a held lock to a second client. See `getRemainingMs`.
  */
-import type {
-  RequestRef,
-  Command,
-  InspectCommand,
-  LockRequest,
-  RequestSnapshot,
-  HeldResult,
-  NotFoundResult,
-  CommandResult,
-  QueueSnapshot,
-  RejectedResult,
-  RenewResult,
-  AcquireResult,
-  Op,
-  WaitingResult,
-} from '../contract.ts'
-import { CLAIM_LEASE_FACTOR, TOMBSTONE_TTL_MS } from '../contract.ts'
+
 import { throwUnknownCommand } from '../command.ts'
+import {
+  type AcquireResult,
+  CLAIM_LEASE_FACTOR,
+  type Command,
+  type CommandResult,
+  type HeldResult,
+  type InspectCommand,
+  type LockRequest,
+  type NotFoundResult,
+  type Op,
+  type QueueSnapshot,
+  type RejectedResult,
+  type RenewResult,
+  type RequestRef,
+  type RequestSnapshot,
+  TOMBSTONE_TTL_MS,
+  type WaitingResult,
+} from '../contract.ts'
 
 /** A queued request, either a holder or a waiter. Times are on the server's clock unless noted. */
 export interface QueueEntry {

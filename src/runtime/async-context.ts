@@ -5,9 +5,9 @@
  * as timers, batches and connections, runs in the background context. Otherwise it would inherit
  * the context of the request that started it, keep that request in memory, and appear in its trace.
  */
+
 import { AsyncResource } from 'node:async_hooks'
-import type { Channel } from 'node:diagnostics_channel'
-import { channel } from 'node:diagnostics_channel'
+import { type Channel, channel } from 'node:diagnostics_channel'
 import { isWorkerd } from './is-workerd.ts'
 
 /** A captured async context. It keeps the `AsyncLocalStorage` values of that context alive. */

@@ -1,4 +1,5 @@
 /** Notifies clients when the event loop has run empty, through one shared `beforeExit` listener. */
+
 import { nextTick, nextLoopIteration } from './next-tick.ts'
 
 const listeners = new Set<() => void>()

@@ -1,7 +1,7 @@
 /** Resolves host names, and connects a socket to a chosen IP address. */
+
 import dns from 'node:dns'
-import type { LookupFunction } from 'node:net'
-import { isIP } from 'node:net'
+import { isIP, type LookupFunction } from 'node:net'
 import { nextTick } from './next-tick.ts'
 
 export type { LookupFunction }

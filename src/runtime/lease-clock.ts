@@ -9,8 +9,8 @@
  * - If the wall clock is set forward, leases expire early, which is safe.
  * - If it is set back, nothing is subtracted, and a later suspend is still counted.
  */
-import type { LeaseInstant } from './instant.ts'
-import { toInstant } from './instant.ts'
+
+import { type LeaseInstant, toInstant } from './instant.ts'
 import type { Clocks } from './runtime.ts'
 
 /**

@@ -2,6 +2,7 @@
  * Defers work without a timer. The real functions are captured at load time, because fake timers in
  * a user's tests would hold the callbacks back, and no command would ever be sent.
  */
+
 import { setImmediate } from 'node:timers'
 
 /** The real `process.nextTick`: calls `fn` after the current task, before any timers or I/O. */

@@ -6,6 +6,7 @@
  * - Windows has named pipes instead of Unix sockets, and no signals. A pipe exists only while a
  *   process listens on it. File access is controlled by ACLs, which the file mode does not reflect.
  */
+
 import { closeSync, fsyncSync, openSync } from 'node:fs'
 import { hostname } from 'node:os'
 import { join } from 'node:path'

@@ -3,6 +3,7 @@
  *
  * The watchdog of `holdfast run` loads this module, so it imports nothing but `node:fs`.
  */
+
 import { lstatSync, readFileSync, readdirSync, readlinkSync } from 'node:fs'
 
 /** The fields of `/proc/PID/stat` that holdfast uses. */

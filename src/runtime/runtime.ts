@@ -2,6 +2,7 @@
  * The only source of clocks, timers and randomness for the core and the backends. A simulation
  * substitutes its own runtime, to run the same code in virtual time.
  */
+
 import { hostname, userInfo } from 'node:os'
 import { setInterval, setTimeout as setRealTimeout } from 'node:timers'
 import { runInBackground } from './async-context.ts'

@@ -6,10 +6,10 @@
  * blamed. Wall clock changes do not count either. Leases use `LeaseClock` instead, because they
  * also expire while the process is paused.
  */
-import type { TimeoutInstant } from './instant.ts'
-import { msBetween, NEVER, toInstant } from './instant.ts'
-import { TimerQueue } from './timer-queue.ts'
+
+import { msBetween, NEVER, type TimeoutInstant, toInstant } from './instant.ts'
 import type { Runtime } from './runtime.ts'
+import { TimerQueue } from './timer-queue.ts'
 
 /**
  * Only stalls longer than this are excluded from timeouts. Excluding ordinary timer lag as well

@@ -5,9 +5,9 @@
  * per second, because a system suspend delays timers by its duration and lease expiry must not be
  * delayed.
  */
+
 import { Heap } from '../util/heap.ts'
-import type { Instant } from './instant.ts'
-import { addMs, earliest, latest, msBetween, NEVER } from './instant.ts'
+import { addMs, earliest, type Instant, latest, msBetween, NEVER } from './instant.ts'
 import { MAX_SLEEP_MS } from './lease-clock.ts'
 import type { Runtime, Timer } from './runtime.ts'
 

@@ -1,5 +1,4 @@
-import type { TimeoutInstant } from './instant.ts'
-import { addMs } from './instant.ts'
+import { addMs, type TimeoutInstant } from './instant.ts'
 import { LeaseClock, selectLeaseClocks } from './lease-clock.ts'
 import { nextLoopIteration } from './next-tick.ts'
 import type { Runtime } from './runtime.ts'

@@ -1,4 +1,11 @@
 /** The backend for compare-and-swap stores. Routes each command to its lock name's document. */
+
+import { diagnoseLatency } from '../backend-kit/diagnostics.ts'
+import { closedError } from '../backend-kit/errors.ts'
+import { inspectMany } from '../backend-kit/inspect-many.ts'
+import { Listeners } from '../backend-kit/listeners.ts'
+import { diagnoseWithTrialLock } from '../backend-kit/trial-lock.ts'
+import { getQueueName } from '../command.ts'
 import type {
   Backend,
   Command,
@@ -10,19 +17,11 @@ import type {
   TaskScheduler,
 } from '../contract.ts'
 import { BackendError } from '../errors/errors.ts'
-import { closedError } from '../backend-kit/errors.ts'
-import { getQueueName } from '../command.ts'
-import { diagnoseLatency } from '../backend-kit/diagnostics.ts'
-import { diagnoseWithTrialLock } from '../backend-kit/trial-lock.ts'
-import { Listeners } from '../backend-kit/listeners.ts'
-import { inspectMany } from '../backend-kit/inspect-many.ts'
-import type { Runtime } from '../runtime/runtime.ts'
-import { realRuntime } from '../runtime/runtime.ts'
+import { realRuntime, type Runtime } from '../runtime/runtime.ts'
 import { CAS_CLAIM_TIMEOUT_MS } from './claim-timeout.ts'
 import { Poller } from './poller.ts'
 import type { PooledStore } from './pooled-store.ts'
-import type { QueueDocumentOptions } from './queue-document.ts'
-import { QueueDocument } from './queue-document.ts'
+import { QueueDocument, type QueueDocumentOptions } from './queue-document.ts'
 import { RequestTracker } from './request-tracker.ts'
 
 export interface CasBackendOptions {

@@ -4,6 +4,7 @@
  * No operation waits for a batch to fill. The operations of one tick are sent together, and so are
  * those that arrive while all connections are busy.
  */
+
 import { BackendError } from '../errors/errors.ts'
 import { nextTick } from '../runtime/next-tick.ts'
 import type { Runtime, Timer } from '../runtime/runtime.ts'

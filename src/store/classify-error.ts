@@ -1,7 +1,5 @@
-import type { BackendError } from '../errors/errors.ts'
-import { ArgumentTypeError } from '../errors/errors.ts'
-import type { ErrorRule } from '../backend-kit/error-mapping.ts'
-import { toBackendError } from '../backend-kit/error-mapping.ts'
+import { type ErrorRule, toBackendError } from '../backend-kit/error-mapping.ts'
+import { ArgumentTypeError, type BackendError } from '../errors/errors.ts'
 
 /**
  * Converts an error of a store's driver to a `BackendError`, as the built-in backends do.

@@ -1,8 +1,8 @@
 /** Encodes a lock queue as JSON. Fields added by later versions are preserved. */
-import { BackendError } from '../errors/errors.ts'
+
 import { versionError } from '../backend-kit/errors.ts'
-import type { QueueEntry, TableState } from '../queue/lock-table.ts'
-import { LockTable } from '../queue/lock-table.ts'
+import { BackendError } from '../errors/errors.ts'
+import { LockTable, type QueueEntry, type TableState } from '../queue/lock-table.ts'
 import type { AttachedDocument } from './pooled-store.ts'
 import type { ReadResult } from './store.ts'
 

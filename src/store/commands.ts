@@ -1,4 +1,5 @@
 /** Applies commands to a working copy, and classifies them and their results. Performs no I/O. */
+
 import type { Command, CommandResult, HeldResult, WaitingResult } from '../contract.ts'
 import type { LockTable, QueueCommand, QueueEntry, TableState } from '../queue/lock-table.ts'
 import { getEntries } from './table-state.ts'

@@ -2,10 +2,8 @@ import type { Command } from '../contract.ts'
 import type { Runtime } from '../runtime/runtime.ts'
 import { findPolledWaiter } from './commands.ts'
 import type { DocumentCache } from './document-cache.ts'
-import type { StarvationGuard } from './starvation.ts'
-import { BASE_BACKOFF_CAP_MS } from './starvation.ts'
-import type { WaiterMonitor } from './waiter-monitor.ts'
-import { DELAY_PER_WAITER_MS } from './waiter-monitor.ts'
+import { BASE_BACKOFF_CAP_MS, type StarvationGuard } from './starvation.ts'
+import { DELAY_PER_WAITER_MS, type WaiterMonitor } from './waiter-monitor.ts'
 
 /** The upper limit of every backoff. */
 const MAX_BACKOFF_MS = 1000

@@ -1,18 +1,22 @@
-import type { Command } from '../contract.ts'
 import { isTry } from '../command.ts'
-import type { Runtime } from '../runtime/runtime.ts'
+import type { Command } from '../contract.ts'
 import type { TableState } from '../queue/lock-table.ts'
+import type { Runtime } from '../runtime/runtime.ts'
 import { CAS_CLAIM_TIMEOUT_MS } from './claim-timeout.ts'
-import type { VersionedQueue, WriteSchedule } from './codec.ts'
-import { EMPTY_QUEUE, checkReadResult, decodeQueue, encodeQueue } from './codec.ts'
+import {
+  checkReadResult,
+  decodeQueue,
+  EMPTY_QUEUE,
+  encodeQueue,
+  type VersionedQueue,
+  type WriteSchedule,
+} from './codec.ts'
 import { findPolledWaiter, getShortestTtlMs, isRelease, needsExactClock } from './commands.ts'
 import type { RequestTracker } from './request-tracker.ts'
-import type { Store } from './store.ts'
-import { RETENTION_MS } from './store.ts'
+import { RETENTION_MS, type Store } from './store.ts'
 import { summarizeQueue } from './summary.ts'
 import { getEntries, hasAnyExpiredBy } from './table-state.ts'
-import type { WorkingCopy } from './working-copy.ts'
-import { createWorkingCopy, toStoredQueue } from './working-copy.ts'
+import { createWorkingCopy, toStoredQueue, type WorkingCopy } from './working-copy.ts'
 
 /** How long after its last read a client may write without reading again. */
 export const CACHE_TTL_MS = 60_000

@@ -1,8 +1,8 @@
 /** Creates the backend for a custom compare-and-swap store. */
+
 import type { Backend } from '../contract.ts'
 import { ArgumentRangeError, ArgumentTypeError } from '../errors/errors.ts'
-import type { Runtime } from '../runtime/runtime.ts'
-import { realRuntime } from '../runtime/runtime.ts'
+import { realRuntime, type Runtime } from '../runtime/runtime.ts'
 import { describeValue } from '../util/format.ts'
 import { DAY_MS } from '../util/time-units.ts'
 import { CasBackend } from './backend.ts'

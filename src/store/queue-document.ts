@@ -5,21 +5,23 @@
  * writes it back with compare-and-swap. After a write conflict, the round is repeated. The locking
  * rules are in `src/queue/lock-table.ts`.
  */
-import type { BackendEvent, Command, CommandResult, LockRequest } from '../contract.ts'
-import { BackendError } from '../errors/errors.ts'
-import type { Runtime } from '../runtime/runtime.ts'
-import { getErrorMessage, isProgrammingError } from '../errors/error-info.ts'
-import { NOT_FOUND } from '../queue/lock-table.ts'
+
 import { closedError } from '../backend-kit/errors.ts'
+import type { BackendEvent, Command, CommandResult, LockRequest } from '../contract.ts'
+import { getErrorMessage, isProgrammingError } from '../errors/error-info.ts'
+import { BackendError } from '../errors/errors.ts'
+import { NOT_FOUND } from '../queue/lock-table.ts'
+import type { Runtime } from '../runtime/runtime.ts'
 import type { WriteSchedule } from './codec.ts'
-import type { AppliedCommand, SubmittedCommand } from './commands.ts'
 import {
+  type AppliedCommand,
   applyCommand,
   findCancelledAcquires,
   isClaim,
   isInspect,
   isQueued,
   mustBeDurable,
+  type SubmittedCommand,
 } from './commands.ts'
 import { ConflictBackoff } from './conflict-backoff.ts'
 import { DocumentCache } from './document-cache.ts'
@@ -31,10 +33,8 @@ import { StarvationGuard, mustDefer } from './starvation.ts'
 import type { Store } from './store.ts'
 import { isSameTable } from './table-state.ts'
 import { UnconfirmedWrites } from './unconfirmed-writes.ts'
-import type { MonitoredDocument } from './waiter-monitor.ts'
-import { WaiterMonitor } from './waiter-monitor.ts'
-import type { WorkingCopy } from './working-copy.ts'
-import { loadTable } from './working-copy.ts'
+import { type MonitoredDocument, WaiterMonitor } from './waiter-monitor.ts'
+import { loadTable, type WorkingCopy } from './working-copy.ts'
 
 interface PendingCommand extends SubmittedCommand {
   readonly resolve: (result: unknown) => void

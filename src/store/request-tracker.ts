@@ -1,8 +1,8 @@
+import { SlowReplyTracker } from '../backend-kit/connection/slow-reply-tracker.ts'
 import type { ConnectionActivity } from '../contract.ts'
 import type { Runtime } from '../runtime/runtime.ts'
 import { StallAwareTimerQueue } from '../runtime/timeout-clock.ts'
 import { LinkedList } from '../util/linked-list.ts'
-import { SlowReplyTracker } from '../backend-kit/connection/slow-reply-tracker.ts'
 
 /** Tracks the requests in flight to a store, and their replies. */
 export class RequestTracker {

@@ -1,7 +1,6 @@
 import type { Command } from '../contract.ts'
 import type { Runtime } from '../runtime/runtime.ts'
-import type { AppliedCommand } from './commands.ts'
-import { isDetached } from './commands.ts'
+import { type AppliedCommand, isDetached } from './commands.ts'
 import type { WorkingCopy } from './working-copy.ts'
 
 const RECEIPT_LENGTH = 8

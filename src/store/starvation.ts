@@ -12,23 +12,23 @@
  *
  * This affects only fairness, not safety.
  */
+
 import type { Command } from '../contract.ts'
 import type { ClockReading, LockTable } from '../queue/lock-table.ts'
-import { CAS_CLAIM_TIMEOUT_MS } from './claim-timeout.ts'
 import type { Runtime } from '../runtime/runtime.ts'
-import type { StoredQueue, WriteSchedule } from './codec.ts'
+import { CAS_CLAIM_TIMEOUT_MS } from './claim-timeout.ts'
 import {
-  EMPTY_QUEUE,
-  FORMAT_VERSION,
   assertFieldTypes,
   checkReadResult,
+  EMPTY_QUEUE,
   encodeQueue,
+  FORMAT_VERSION,
+  type StoredQueue,
+  type WriteSchedule,
 } from './codec.ts'
-import type { AppliedCommand } from './commands.ts'
-import { isHolderRenewal, isQueued } from './commands.ts'
+import { type AppliedCommand, isHolderRenewal, isQueued } from './commands.ts'
 import type { RequestTracker } from './request-tracker.ts'
-import type { Store } from './store.ts'
-import { RETENTION_MS } from './store.ts'
+import { RETENTION_MS, type Store } from './store.ts'
 import { EMPTY_SUMMARY } from './summary.ts'
 
 /** The upper limit of a starving client's backoff, for which its reservation must allow. */

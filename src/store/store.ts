@@ -2,6 +2,7 @@
  * The compare-and-swap interface that a custom store implements. The locking rules themselves are
  * in `src/queue/lock-table.ts`.
  */
+
 import type { Diagnostic } from '../contract.ts'
 import { DAY_MS } from '../util/time-units.ts'
 

@@ -1,4 +1,5 @@
 /** The format of `WriteRequest.summary`, which lets waiters poll without reading the document. */
+
 import type { QueueEntry } from '../queue/lock-table.ts'
 
 /** Later versions may append fields. */

@@ -1,4 +1,5 @@
 /** Queries on the stored lock table of one document. */
+
 import type { QueueEntry, TableState } from '../queue/lock-table.ts'
 
 /** Returns the requests of a document, which contains at most one queue. */

@@ -1,9 +1,8 @@
 import type { Command } from '../contract.ts'
+import { isServerError } from '../errors/backoff.ts'
 import { BackendError } from '../errors/errors.ts'
 import type { Clocks } from '../runtime/runtime.ts'
-import { isServerError } from '../errors/backoff.ts'
-import type { AppliedCommand } from './commands.ts'
-import { isDetached, isRelease } from './commands.ts'
+import { type AppliedCommand, isDetached, isRelease } from './commands.ts'
 import { CACHE_TTL_MS } from './document-cache.ts'
 import type { WorkingCopy } from './working-copy.ts'
 

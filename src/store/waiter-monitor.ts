@@ -1,13 +1,12 @@
 import type { BackendEvent, HeldResult, WaitingResult } from '../contract.ts'
-import type { Runtime, Timer } from '../runtime/runtime.ts'
 import type { LockTable, QueueEntry } from '../queue/lock-table.ts'
+import type { Runtime, Timer } from '../runtime/runtime.ts'
 import { CAS_CLAIM_TIMEOUT_MS } from './claim-timeout.ts'
 import { decodeAttachment } from './codec.ts'
 import type { DocumentCache } from './document-cache.ts'
 import type { Poller, PollTarget } from './poller.ts'
 import type { ChangeListener, PooledStore, SummaryUpdate } from './pooled-store.ts'
-import type { QueueSummary } from './summary.ts'
-import { EMPTY_SUMMARY, parseSummary, summarizeQueue } from './summary.ts'
+import { EMPTY_SUMMARY, parseSummary, type QueueSummary, summarizeQueue } from './summary.ts'
 import { getEntries } from './table-state.ts'
 
 /** The poll interval of the first waiter. */

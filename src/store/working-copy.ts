@@ -1,7 +1,5 @@
-import type { ClockReading } from '../queue/lock-table.ts'
-import { LockTable } from '../queue/lock-table.ts'
-import type { StoredQueue, WriteSchedule } from './codec.ts'
-import { FORMAT_VERSION } from './codec.ts'
+import { type ClockReading, LockTable } from '../queue/lock-table.ts'
+import { FORMAT_VERSION, type StoredQueue, type WriteSchedule } from './codec.ts'
 import { getEntries } from './table-state.ts'
 
 /** A mutable copy of a lock's document, to which commands are applied before it is written back. */

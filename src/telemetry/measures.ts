@@ -2,24 +2,23 @@
  * Converts this process's lock and job events into metrics, which `otel.ts` and `prometheus.ts`
  * export through their libraries.
  */
+
 import { subscribe, unsubscribe } from 'node:diagnostics_channel'
-import type { LossReason } from '../errors/errors.ts'
-import type { Locks } from '../locks.ts'
-import { checkFunction, checkOptionNames } from '../validation/validate.ts'
-import type {
-  CampaignStatus,
-  HoldfastEvents,
-  JobEvent,
-  LockEventFields,
-  UnboundedHold,
-} from '../core/lease/events.ts'
 import {
   acquireTracingChannel,
   campaignFailureChannel,
+  type CampaignStatus,
   campaignStatusChannel,
+  type HoldfastEvents,
+  type JobEvent,
   leaderFailureChannel,
+  type LockEventFields,
+  type UnboundedHold,
   unboundedHoldChannel,
 } from '../core/lease/events.ts'
+import type { LossReason } from '../errors/errors.ts'
+import type { Locks } from '../locks.ts'
+import { checkFunction, checkOptionNames } from '../validation/validate.ts'
 import { ServerJobs } from './server-jobs.ts'
 
 /** Metric labels. Jobs and campaigns have their name, and locks have `group` and `kind`. */

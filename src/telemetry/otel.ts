@@ -4,32 +4,44 @@
  *
  * @module holdfast/otel
  */
-import type {
-  Attributes,
-  Context,
-  ObservableCallback,
-  Span,
-  SpanContext,
-  Tracer,
-} from '@opentelemetry/api'
+
 import {
+  type Attributes,
+  type Context,
   context,
   createContextKey,
   createNoopMeter,
   isSpanContextValid,
   metrics,
+  type ObservableCallback,
+  type Span,
+  type SpanContext,
   SpanStatusCode,
   trace,
+  type Tracer,
 } from '@opentelemetry/api'
-import type { AcquireFailure, Blocker, LockTrace, TracedCall } from '../core/request/lock-trace.ts'
-import { traceChannel } from '../core/request/lock-trace.ts'
-import type { SuppressorRequest, TraceSuppressor } from '../runtime/async-context.ts'
-import { suppressorChannel } from '../runtime/async-context.ts'
-import { realRuntime } from '../runtime/runtime.ts'
+import {
+  type AcquireFailure,
+  type Blocker,
+  type LockTrace,
+  traceChannel,
+  type TracedCall,
+} from '../core/request/lock-trace.ts'
 import { Log } from '../log/log.ts'
+import {
+  suppressorChannel,
+  type SuppressorRequest,
+  type TraceSuppressor,
+} from '../runtime/async-context.ts'
+import { realRuntime } from '../runtime/runtime.ts'
 import { checkOptionalBoolean, checkOptionNames } from '../validation/validate.ts'
-import type { Labels, MeasureOptions, Samples } from './measures.ts'
-import { startRecordingMetrics, createMetricRecorders } from './measures.ts'
+import {
+  createMetricRecorders,
+  type Labels,
+  type MeasureOptions,
+  type Samples,
+  startRecordingMetrics,
+} from './measures.ts'
 import { subscribe } from './subscribe.ts'
 
 export type { MeasureOptions } from './measures.ts'

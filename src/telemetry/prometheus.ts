@@ -3,11 +3,15 @@
  *
  * @module holdfast/prometheus
  */
-import type { Registry } from 'prom-client'
-import { Counter, Gauge, Histogram, register as globalRegistry } from 'prom-client'
+
+import { Counter, Gauge, Histogram, register as globalRegistry, type Registry } from 'prom-client'
 import { checkOptionsObject } from '../validation/validate.ts'
-import type { MeasureOptions, MetricDefinition } from './measures.ts'
-import { startRecordingMetrics, createMetricRecorders } from './measures.ts'
+import {
+  createMetricRecorders,
+  type MeasureOptions,
+  type MetricDefinition,
+  startRecordingMetrics,
+} from './measures.ts'
 
 export type { MeasureOptions } from './measures.ts'
 

@@ -1,15 +1,14 @@
 /** Reads the status of all jobs for the metrics, including those that this process does not run. */
-import type { Admin } from '../admin/admin.ts'
-import { withoutRetries } from '../admin/admin.ts'
-import type { AssessedJob } from '../admin/status.ts'
-import { assessJob } from '../admin/status.ts'
+
+import { type Admin, withoutRetries } from '../admin/admin.ts'
+import { type AssessedJob, assessJob } from '../admin/status.ts'
 import { compareStatuses } from '../admin/statuses.ts'
+import { getErrorCode, getErrorMessage } from '../errors/error-info.ts'
 import { ArgumentTypeError } from '../errors/errors.ts'
 import type { Locks } from '../locks.ts'
-import { realRuntime } from '../runtime/runtime.ts'
-import { getErrorCode, getErrorMessage } from '../errors/error-info.ts'
-import { describeValue } from '../util/format.ts'
 import { Log } from '../log/log.ts'
+import { realRuntime } from '../runtime/runtime.ts'
+import { describeValue } from '../util/format.ts'
 
 /** Just under a minute, so that jitter does not make a collection every minute skip a reading. */
 const READ_INTERVAL_MS = 55_000

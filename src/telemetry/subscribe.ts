@@ -1,6 +1,6 @@
 /** Typed access to the events that holdfast publishes on `node:diagnostics_channel`. */
-import type { HoldfastEvents } from '../core/lease/events.ts'
-import { channels } from '../core/lease/events.ts'
+
+import { channels, type HoldfastEvents } from '../core/lease/events.ts'
 import { checkFunction, checkOneOf } from '../validation/validate.ts'
 
 /**

@@ -4,19 +4,19 @@
  * Tests are plain async functions, so they work with any test runner. Each uses unique lock names,
  * so tests can share a server.
  */
-import { realRuntime } from '../runtime/runtime.ts'
+
 import { getErrorCode } from '../errors/error-info.ts'
+import { realRuntime } from '../runtime/runtime.ts'
 import { checkFunction, checkOptionsObject } from '../validation/validate.ts'
-import { inspectTests } from './conformance/inspect.ts'
 import { acquireTests } from './conformance/acquire.ts'
 import { batchTests } from './conformance/batches.ts'
 import { claimTimeoutTests } from './conformance/claim-timeout.ts'
 import { detachedTests } from './conformance/detached.ts'
+import { eventTests } from './conformance/events.ts'
+import { type BackendFixture, Harness, type TestCases } from './conformance/harness.ts'
+import { inspectTests } from './conformance/inspect.ts'
 import { releaseTests } from './conformance/release.ts'
 import { renewTests } from './conformance/renew.ts'
-import type { BackendFixture, TestCases } from './conformance/harness.ts'
-import { Harness } from './conformance/harness.ts'
-import { eventTests } from './conformance/events.ts'
 
 export const TEST_CASES: TestCases = {
   ...acquireTests,

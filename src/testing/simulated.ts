@@ -5,6 +5,7 @@
  * Each simulated process has its own `Runtime`, which can model clock drift, wall-clock jumps,
  * system suspend, pauses and crashes. Random numbers are seeded, so runs are reproducible.
  */
+
 import { AsyncResource } from 'node:async_hooks'
 import type { Identity, Runtime, Timer } from '../runtime/runtime.ts'
 import { HOUR_MS } from '../util/time-units.ts'

@@ -1,4 +1,5 @@
 /** What the dashboard's server sends to its page. Times are Unix milliseconds. */
+
 import type { Status } from '../admin/statuses.ts'
 
 export const POLL_INTERVAL_MS = 1000

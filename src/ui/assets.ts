@@ -2,6 +2,7 @@
  * The page's static files, by name. The build bundles `page/` into `app.js` and inlines both files
  * here; see rolldown.config.ts.
  */
+
 import { readFileSync } from 'node:fs'
 
 export const ASSETS: ReadonlyMap<string, readonly [type: string, read: () => string]> = new Map([

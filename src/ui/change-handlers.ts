@@ -2,13 +2,11 @@
  * The endpoints that change a lock or a job. Their parameters are in the query string, because many
  * frameworks consume the body first.
  */
-import type { Admin } from '../admin/admin.ts'
-import { isHolder, removeWaiter } from '../admin/admin.ts'
-import type { QueueKind } from '../core/request/options.ts'
-import { QUEUE_KINDS } from '../core/request/options.ts'
+
+import { type Admin, isHolder, removeWaiter } from '../admin/admin.ts'
+import { QUEUE_KINDS, type QueueKind } from '../core/request/options.ts'
 import { ArgumentTypeError } from '../errors/errors.ts'
-import type { ChangeOutcome } from './api-types.ts'
-import { JOB_ACTIONS } from './api-types.ts'
+import { type ChangeOutcome, JOB_ACTIONS } from './api-types.ts'
 import type { SnapshotSource } from './snapshot-source.ts'
 
 type Parameters = Readonly<Record<string, string | undefined>>

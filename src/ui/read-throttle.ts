@@ -1,5 +1,4 @@
-import type { Runtime } from '../runtime/runtime.ts'
-import { sleepFor } from '../runtime/runtime.ts'
+import { type Runtime, sleepFor } from '../runtime/runtime.ts'
 import { POLL_INTERVAL_MS } from './api-types.ts'
 
 /** The pause after a reading, as a multiple of the time that it took. */

@@ -1,5 +1,5 @@
-import type { Runtime } from '../runtime/runtime.ts'
 import { getErrorMessage } from '../errors/error-info.ts'
+import type { Runtime } from '../runtime/runtime.ts'
 
 /** The rows of one table, as they were last read from the server. */
 export class RowCache<T> {

@@ -1,9 +1,17 @@
 /** Searches, sorts and then truncates a table. A page receives only the rows that it shows. */
+
 import { describeNextStep } from '../admin/next-step.ts'
 import { STATUSES, needsAttention } from '../admin/statuses.ts'
 import { isObject } from '../validation/validate.ts'
-import type { JobRow, LockRow, PageQuery, Row, TableData, TableName } from './api-types.ts'
-import { DEFAULT_ORDER } from './api-types.ts'
+import {
+  DEFAULT_ORDER,
+  type JobRow,
+  type LockRow,
+  type PageQuery,
+  type Row,
+  type TableData,
+  type TableName,
+} from './api-types.ts'
 
 const COLLAPSED_ROW_COUNT = 10
 const EXPANDED_ROW_COUNT = 200

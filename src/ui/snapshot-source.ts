@@ -1,9 +1,8 @@
-import type { Admin } from '../admin/admin.ts'
-import { describeUnlistedLocks, withoutRetries } from '../admin/admin.ts'
+import { type Admin, describeUnlistedLocks, withoutRetries } from '../admin/admin.ts'
 import { getWorseStatus, needsAttention } from '../admin/statuses.ts'
 import type { QueueKind } from '../core/request/options.ts'
-import type { Runtime } from '../runtime/runtime.ts'
 import { getErrorCode, getErrorMessage } from '../errors/error-info.ts'
+import type { Runtime } from '../runtime/runtime.ts'
 import { formatCount, formatElapsed } from '../util/format.ts'
 import { formatCommand } from '../util/shell.ts'
 import type { DashboardSnapshot, JobRow, LockRow, PageQuery, ShellCommand } from './api-types.ts'
@@ -11,8 +10,7 @@ import { ReadThrottle } from './read-throttle.ts'
 import { RowCache } from './row-cache.ts'
 import { toJobRow, toLockRows } from './rows.ts'
 import { selectJobs, selectLocks } from './select-rows.ts'
-import type { CommandTarget } from './suggest-command.ts'
-import { suggestCommand } from './suggest-command.ts'
+import { type CommandTarget, suggestCommand } from './suggest-command.ts'
 
 const MAX_LOCKS = 10_000
 const MAX_JOBS = 1000

@@ -1,6 +1,6 @@
 /** Prepares the commands that the page offers, so that each runs as it is copied. */
-import type { CommandName } from '../util/shell.ts'
-import { quoteForPosixShell, quoteForShell, quoteUrl } from '../util/shell.ts'
+
+import { type CommandName, quoteForPosixShell, quoteForShell, quoteUrl } from '../util/shell.ts'
 import type { ShellCommand } from './api-types.ts'
 
 /** What a suggested command needs. Without a URL there is none, as it might reach another server. */

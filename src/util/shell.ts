@@ -2,6 +2,7 @@
  * Builds the commands that messages suggest. A lock's name may come from a visitor, and an operator
  * may paste the command into sh, bash, zsh, fish, PowerShell or cmd.exe.
  */
+
 import { escapeControlChars } from './format.ts'
 
 /** A word that every shell passes on as it is. PowerShell splits one at a comma. */

@@ -1,4 +1,5 @@
 /** Detects swapped and surplus arguments of public methods, which JavaScript does not report. */
+
 import { ArgumentTypeError } from '../errors/errors.ts'
 import { describeValue } from '../util/format.ts'
 import { checkOptionsObject } from './validate.ts'

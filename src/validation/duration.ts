@@ -1,4 +1,5 @@
 /** Parses durations: a number of milliseconds, or a string with a unit. */
+
 import { ArgumentRangeError, ArgumentTypeError } from '../errors/errors.ts'
 import { describeValue } from '../util/format.ts'
 

@@ -1,4 +1,5 @@
 /** Finishes or refuses the work that a critical section returns instead of doing it. */
+
 import { types } from 'node:util'
 import { ArgumentTypeError } from '../errors/errors.ts'
 

@@ -2,6 +2,7 @@
  * Detects a number that probably means seconds, as it does for Redis's `EX`, etcd and Kubernetes.
  * It is only for durations that fail silently if they are a thousand times too short.
  */
+
 import type { Log } from '../log/log.ts'
 
 /** Warns once for each option if its value is a number from 1 to below `limitMs`. */

@@ -1,9 +1,9 @@
 /** Validates the arguments of public entry points. */
+
 import { ArgumentRangeError, ArgumentTypeError } from '../errors/errors.ts'
-import type { Duration } from './duration.ts'
-import { parseDuration } from './duration.ts'
 import { MAX_LABEL_LENGTH, describeValue, didYouMean } from '../util/format.ts'
 import { DAY_MS } from '../util/time-units.ts'
+import { type Duration, parseDuration } from './duration.ts'
 
 const MAX_NAME_BYTES = 512
 /** What a template literal makes of an object or a promise, such as `[object Object]`. */

@@ -1,8 +1,9 @@
 /** A diagnosis sends many requests in sequence, so its timeout depends on the server's latency. */
+
 import { expect, test } from 'vitest'
+import { countOutcomes } from '../core/slow-server.ts'
 import { connect } from '../harness/connect.ts'
 import { StoreFixture } from '../harness/helpers/store-fixture.ts'
-import { countOutcomes } from '../core/slow-server.ts'
 
 test('a slow store is diagnosed, although that takes longer than the request timeout', async () => {
   const fixture = new StoreFixture()

@@ -2,10 +2,10 @@
  * A force release ends one wait or one lease. Every primitive reports it to its caller, and does
  * not queue again.
  */
+
 import { expect, test } from 'vitest'
 import type { Locks } from '../../src/index.ts'
-import type { World } from '../harness/helpers/world.ts'
-import { trackOutcome, collectWarnings, createWorld } from '../harness/helpers/world.ts'
+import { collectWarnings, createWorld, trackOutcome, type World } from '../harness/helpers/world.ts'
 
 type Kind = 'lock' | 'semaphore' | 'election'
 

@@ -1,9 +1,9 @@
 import { expect, test, vi } from 'vitest'
-import { connect } from '../harness/connect.ts'
 import { memoryBackend } from '../../src/backends/memory/index.ts'
 import type { Backend, Command } from '../../src/contract.ts'
-import { simulatedTime } from '../../src/testing/simulated.ts'
 import { BackendError } from '../../src/errors/errors.ts'
+import { simulatedTime } from '../../src/testing/simulated.ts'
+import { connect } from '../harness/connect.ts'
 import { trackOutcome, createWorld } from '../harness/helpers/world.ts'
 
 const HANG = { lose: 'request', silent: true } as const

@@ -1,19 +1,18 @@
 /** A drill with the client of the production guide: incidents show, and healthy traffic does not. */
+
 import { once, setMaxListeners } from 'node:events'
 import { setTimeout as sleep } from 'node:timers/promises'
 import { afterAll, beforeAll, describe, expect, onTestFinished, test } from 'vitest'
 import { assessJob, assessLocks } from '../../src/admin/status.ts'
-import type { Status } from '../../src/admin/statuses.ts'
-import { STATUSES, needsAttention } from '../../src/admin/statuses.ts'
+import { needsAttention, type Status, STATUSES } from '../../src/admin/statuses.ts'
 import type { Locks } from '../../src/index.ts'
 import { readPage } from '../../tools/docs/pages.ts'
-import type { BackendServer } from '../harness/helpers/backend-servers.ts'
-import { BACKEND_SERVERS } from '../harness/helpers/backend-servers.ts'
-import { until } from '../harness/helpers/until.ts'
 import { connect } from '../harness/connect.ts'
+import { BACKEND_SERVERS, type BackendServer } from '../harness/helpers/backend-servers.ts'
 import { closeAfterTest } from '../harness/helpers/cleanup.ts'
 import { DAILY } from '../harness/helpers/jobs.ts'
 import { PRODUCTION_OPTIONS } from '../harness/helpers/production-options.ts'
+import { until } from '../harness/helpers/until.ts'
 
 /** The section of the runbook for the incident on each name. */
 const SECTIONS = {

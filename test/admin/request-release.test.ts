@@ -1,12 +1,10 @@
 import { expect, test } from 'vitest'
 import { memoryBackend } from '../../src/backends/memory/index.ts'
 import type { Backend } from '../../src/contract.ts'
-import type { Locks } from '../../src/index.ts'
-import { connect } from '../../src/index.ts'
-import type { SimulatedTime } from '../../src/testing/simulated.ts'
-import { simulatedTime } from '../../src/testing/simulated.ts'
-import { trackOutcome, createWorld } from '../harness/helpers/world.ts'
+import { connect, type Locks } from '../../src/index.ts'
+import { type SimulatedTime, simulatedTime } from '../../src/testing/simulated.ts'
 import { interceptCommands } from '../harness/helpers/commands.ts'
+import { trackOutcome, createWorld } from '../harness/helpers/world.ts'
 
 /** A holder and an operator. */
 function setUp(wrap = (backend: Backend) => backend): {

@@ -1,10 +1,10 @@
 /** The status of locks, from the listing of a server, in simulated time. */
+
 import { readFileSync } from 'node:fs'
 import { expect, test } from 'vitest'
 import type { LockStatus } from '../../src/admin/admin.ts'
 import { assessJob, assessLocks } from '../../src/admin/status.ts'
-import type { Status } from '../../src/admin/statuses.ts'
-import { STATUSES } from '../../src/admin/statuses.ts'
+import { type Status, STATUSES } from '../../src/admin/statuses.ts'
 import { formatAssessedLock } from '../../src/cli/format-lock.ts'
 import { decodeOwnerInfo } from '../../src/core/request/owner-info.ts'
 import type { Locks } from '../../src/index.ts'

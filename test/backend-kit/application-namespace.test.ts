@@ -1,4 +1,5 @@
 /** Which URLs and clients need the option `prefix`. No client here opens a connection. */
+
 import { Cluster, Redis } from 'ioredis'
 import { MongoClient } from 'mongodb'
 import pg from 'pg'
@@ -6,8 +7,7 @@ import postgres from 'postgres'
 import { createClient, createCluster } from 'redis'
 import { afterEach, beforeEach, describe, expect, test, vi } from 'vitest'
 import { createBackendForUrl } from '../../src/connect/connect.ts'
-import type { ConnectOptions, Target } from '../../src/index.ts'
-import { connect } from '../../src/index.ts'
+import { connect, type ConnectOptions, type Target } from '../../src/index.ts'
 import { closeAfterTest } from '../harness/helpers/cleanup.ts'
 
 const REDIS = 'redis://127.0.0.1'

@@ -1,4 +1,5 @@
 /** The advice for a TLS error follows from OpenSSL's reason, and not from a word in it. */
+
 import { expect, test } from 'vitest'
 import { toBackendError } from '../../src/backend-kit/error-mapping.ts'
 

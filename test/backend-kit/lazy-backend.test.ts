@@ -1,7 +1,7 @@
 import { expect, test } from 'vitest'
+import { LazyBackend } from '../../src/backend-kit/lazy-backend.ts'
 import { memoryBackend } from '../../src/backends/memory/index.ts'
 import { connect } from '../../src/index.ts'
-import { LazyBackend } from '../../src/backend-kit/lazy-backend.ts'
 
 test('a backend that could not be loaded is loaded at the next request', async () => {
   let loadCount = 0

@@ -4,8 +4,10 @@ import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { rootCertificates } from 'node:tls'
 import { afterAll, expect, test } from 'vitest'
-import type { CredentialKind } from '../../src/backend-kit/read-credential-file.ts'
-import { readCredentialFile } from '../../src/backend-kit/read-credential-file.ts'
+import {
+  type CredentialKind,
+  readCredentialFile,
+} from '../../src/backend-kit/read-credential-file.ts'
 
 const directory = mkdtempSync(join(tmpdir(), 'holdfast-credentials-'))
 afterAll(() => rmSync(directory, { recursive: true }))

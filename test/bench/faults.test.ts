@@ -1,16 +1,15 @@
 /** `npm run compare`: its analysis of a round, and the pages that it generates. */
+
 import { once } from 'node:events'
 import { readFileSync } from 'node:fs'
 import { connect, createServer } from 'node:net'
 import { expect, test, vi } from 'vitest'
-import { TcpProxy } from '../harness/proxies/tcp-proxy.ts'
-import type { Round } from '../../bench/faults/analyze-round.ts'
-import { analyzeRound } from '../../bench/faults/analyze-round.ts'
+import { analyzeRound, type Round } from '../../bench/faults/analyze-round.ts'
 import { FAULTS } from '../../bench/faults/faults.ts'
 import { LOCKS } from '../../bench/faults/locks.ts'
 import { cellName, formatCell, renderPages, readResults } from '../../bench/faults/page.ts'
-import type { Fence } from '../../bench/faults/resource.ts'
-import { Resource } from '../../bench/faults/resource.ts'
+import { type Fence, Resource } from '../../bench/faults/resource.ts'
+import { TcpProxy } from '../harness/proxies/tcp-proxy.ts'
 
 function write(
   resource: Resource,

@@ -1,4 +1,5 @@
 /** The tables of the benchmark of features, and its published results. */
+
 import { expect, test } from 'vitest'
 import { formatFeatureRows, formatFeaturesSections } from '../../bench/features/page.ts'
 import type { FeaturesResult } from '../../bench/features/results.ts'

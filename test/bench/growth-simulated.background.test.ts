@@ -1,4 +1,5 @@
 /** With default options, an overloaded lock stays busy, and its replicas share it. */
+
 import { describe, expect, test } from 'vitest'
 import { LOADS, SCENARIOS } from '../../bench/growth/scenarios.ts'
 import { simulateGoodput } from '../../bench/growth/simulated.ts'

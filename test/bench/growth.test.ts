@@ -1,4 +1,5 @@
 /** The growth benchmark, and its published results. */
+
 import { mkdtempSync, readFileSync, rmSync, writeFileSync } from 'node:fs'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
@@ -11,8 +12,12 @@ import {
   formatGrowthTable,
 } from '../../bench/growth/page.ts'
 import { drawGrowthPlot } from '../../bench/growth/plot.ts'
-import type { GoodputFigures, GoodputPoint, GrowthResult } from '../../bench/growth/results.ts'
-import { summarizeGoodput } from '../../bench/growth/results.ts'
+import {
+  type GoodputFigures,
+  type GoodputPoint,
+  type GrowthResult,
+  summarizeGoodput,
+} from '../../bench/growth/results.ts'
 import { planRuns } from '../../bench/growth/scenarios.ts'
 import { offerCalls } from '../../bench/growth/workload.ts'
 import { holdfast } from '../../bench/lib/holdfast.ts'

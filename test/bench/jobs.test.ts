@@ -1,8 +1,8 @@
 /** The checker of the jobs benchmark, and its published results. */
+
 import { expect, test } from 'vitest'
 import { formatJobsTable } from '../../bench/jobs/page.ts'
-import type { JobsResult, Start } from '../../bench/jobs/results.ts'
-import { summarizeStarts } from '../../bench/jobs/results.ts'
+import { type JobsResult, type Start, summarizeStarts } from '../../bench/jobs/results.ts'
 import { readPage } from '../../tools/docs/pages.ts'
 
 const FIRST_DUE_AT = 1_000_000

@@ -1,4 +1,5 @@
 /** The published bench/speed.md. */
+
 import { readFileSync } from 'node:fs'
 import { expect, test } from 'vitest'
 import { formatContentionTable } from '../../bench/lib/contention-page.ts'

@@ -1,11 +1,13 @@
 import { readFileSync } from 'node:fs'
 import { expect, test } from 'vitest'
-import type { MedianOutcome, Outcome, Row } from '../../bench/recovery/results.ts'
 import {
   formatOverview,
   formatTables,
   getLongestGap,
+  type MedianOutcome,
   mergeRows,
+  type Outcome,
+  type Row,
   summarize,
 } from '../../bench/recovery/results.ts'
 

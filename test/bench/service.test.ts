@@ -1,9 +1,17 @@
 import { expect, test } from 'vitest'
 import { checkExclusion } from '../../bench/lib/exclusion.ts'
-import type { Point } from '../../bench/service/results.ts'
-import { findSustained, isSaturated, summarizeCalls } from '../../bench/service/results.ts'
-import type { Arrival } from '../../bench/service/workload.ts'
-import { planArrivals, serveArrivals, simulatePerfectLock } from '../../bench/service/workload.ts'
+import {
+  findSustained,
+  isSaturated,
+  type Point,
+  summarizeCalls,
+} from '../../bench/service/results.ts'
+import {
+  type Arrival,
+  planArrivals,
+  serveArrivals,
+  simulatePerfectLock,
+} from '../../bench/service/workload.ts'
 import { hostNow } from '../harness/clocks/host-clock.ts'
 
 const noLock = { locker: () => ({ acquire() {}, release() {} }) }

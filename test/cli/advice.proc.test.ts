@@ -1,4 +1,5 @@
 /** Following the CLI's advice keeps all work under the lock, and a mistake never exits with 0. */
+
 import { execSync } from 'node:child_process'
 import { expect, test } from 'vitest'
 import { BIN, CliSandbox } from '../harness/helpers/cli.ts'

@@ -2,6 +2,7 @@
  * Loaded into a `holdfast` process: as soon as the file $DIR/broken exists, every write to a file
  * fails, as on a broken disk.
  */
+
 import fs from 'node:fs'
 import { syncBuiltinESMExports } from 'node:module'
 

@@ -1,4 +1,5 @@
 /** Loaded into a `holdfast` process: its watchdog's source is missing, as during a deploy. */
+
 import fs from 'node:fs'
 import { syncBuiltinESMExports } from 'node:module'
 

@@ -1,16 +1,15 @@
 /** `holdfast acquire`, `renew` and `release --token`. Each call is a separate process. */
+
 import { spawn } from 'node:child_process'
 import { once } from 'node:events'
 import { resolve } from 'node:path'
 import { Redis } from 'ioredis'
 import { afterAll, describe, expect, onTestFinished, test } from 'vitest'
-import type { Holder } from '../../src/fencing/index.ts'
-import { redisGuard } from '../../src/fencing/index.ts'
+import { type Holder, redisGuard } from '../../src/fencing/index.ts'
 import { connect } from '../../src/index.ts'
 import { closeAfterTest } from '../harness/helpers/cleanup.ts'
+import { BIN, CliSandbox, type ExitResult, until } from '../harness/helpers/cli.ts'
 import { RedisServer } from '../harness/servers/redis.ts'
-import type { ExitResult } from '../harness/helpers/cli.ts'
-import { BIN, CliSandbox, until } from '../harness/helpers/cli.ts'
 
 const server = await RedisServer.start()
 const locks = connect(server.url)

@@ -1,4 +1,5 @@
 /** `doctor` names where the locks are. etcd, Redis and Kubernetes check that in their own tests. */
+
 import { mkdtempSync, realpathSync, rmSync } from 'node:fs'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
@@ -12,9 +13,9 @@ import type { Diagnostic } from '../../src/contract.ts'
 import type { Locks } from '../../src/index.ts'
 import { connect } from '../harness/connect.ts'
 import { closeAfterTest } from '../harness/helpers/cleanup.ts'
+import { CliProcess } from '../harness/helpers/cli.ts'
 import { DatabaseServer, MARIADB, POSTGRES, SINGLE_MONGODB } from '../harness/servers/database.ts'
 import { startMariadb } from '../harness/servers/mariadb.ts'
-import { CliProcess } from '../harness/helpers/cli.ts'
 
 const joinMessages = (diagnostics: readonly Diagnostic[]): string =>
   diagnostics.map(({ message }) => message).join('\n')

@@ -1,4 +1,5 @@
 /** A command under a lock starts with all that it would have without one. */
+
 import { execFileSync, spawnSync } from 'node:child_process'
 import { cpSync, rmSync, symlinkSync, writeFileSync } from 'node:fs'
 import { resolve } from 'node:path'

@@ -1,18 +1,24 @@
 /** The commands that inspect locks: `ls`, `show`, `release`, `doctor`, `schema`. */
+
 import { once } from 'node:events'
 import { existsSync } from 'node:fs'
-import type { AddressInfo } from 'node:net'
-import { createServer } from 'node:net'
+import { type AddressInfo, createServer } from 'node:net'
 import { Redis } from 'ioredis'
 import { expect, onTestFinished, test } from 'vitest'
 import { assessLocks } from '../../src/admin/status.ts'
 import { connect } from '../../src/index.ts'
 import { closeAfterTest } from '../harness/helpers/cleanup.ts'
+import {
+  CliProcess,
+  CliSandbox,
+  DAILY,
+  type ExitResult,
+  isProcessRunning,
+  until,
+} from '../harness/helpers/cli.ts'
 import { createCrowdedDeadlock } from '../harness/helpers/deadlock.ts'
 import { freePort } from '../harness/servers/free-port.ts'
 import { RedisServer } from '../harness/servers/redis.ts'
-import type { ExitResult } from '../harness/helpers/cli.ts'
-import { CliProcess, CliSandbox, DAILY, isProcessRunning, until } from '../harness/helpers/cli.ts'
 
 const runCli = (sandbox: CliSandbox, command: string, ...args: string[]): Promise<ExitResult> =>
   sandbox.start([command, '--url', sandbox.url, ...args]).ended

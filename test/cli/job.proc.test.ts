@@ -1,19 +1,20 @@
 /** `holdfast run --cron`, `--max-hold` and `holdfast job`, and jobs in `ls` and `show`. */
+
 import { existsSync, writeFileSync } from 'node:fs'
 import { describe, expect, test } from 'vitest'
 import { connect } from '../../src/index.ts'
 import { closeAfterTest } from '../harness/helpers/cleanup.ts'
-import { TcpProxy } from '../harness/proxies/tcp-proxy.ts'
-import { RedisServer } from '../harness/servers/redis.ts'
-import type { ExitResult } from '../harness/helpers/cli.ts'
 import {
   BIN,
   CliSandbox,
   DAILY,
-  NOON_ZONE,
+  type ExitResult,
   isProcessRunning,
+  NOON_ZONE,
   until,
 } from '../harness/helpers/cli.ts'
+import { TcpProxy } from '../harness/proxies/tcp-proxy.ts'
+import { RedisServer } from '../harness/servers/redis.ts'
 
 const DAY_MS = 86_400_000
 const TIMESTAMP_PATTERN = String.raw`\d{4}-\d\d-\d\dT\d\d:\d\d:\d\dZ`

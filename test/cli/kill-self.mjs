@@ -6,6 +6,7 @@
  * number, another thread kills the process. So it also dies between fork and exec, or between exec
  * and the message to the watchdog.
  */
+
 import child_process from 'node:child_process'
 import { syncBuiltinESMExports } from 'node:module'
 import { Worker } from 'node:worker_threads'

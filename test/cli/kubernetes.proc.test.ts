@@ -1,12 +1,16 @@
 /** The commands with a `kubernetes://` URL, on a real API server with RBAC. */
+
 import { existsSync } from 'node:fs'
-import type { TestContext } from 'vitest'
-import { afterAll, beforeAll, describe, expect, test } from 'vitest'
+import { afterAll, beforeAll, describe, expect, test, type TestContext } from 'vitest'
+import {
+  type CliProcess,
+  CliSandbox,
+  DAILY,
+  isProcessRunning,
+  until,
+} from '../harness/helpers/cli.ts'
 import { freePort } from '../harness/servers/free-port.ts'
-import type { KubernetesAccount } from '../harness/servers/kubernetes.ts'
-import { KubernetesServer } from '../harness/servers/kubernetes.ts'
-import type { CliProcess } from '../harness/helpers/cli.ts'
-import { CliSandbox, DAILY, isProcessRunning, until } from '../harness/helpers/cli.ts'
+import { type KubernetesAccount, KubernetesServer } from '../harness/servers/kubernetes.ts'
 
 /** Logs the candidate's name, the command's pid and the fencing token, and runs until `go` exists. */
 const SCRIPT = `echo "$WHO $$ $HOLDFAST_FENCING_TOKEN" >> $DIR/log

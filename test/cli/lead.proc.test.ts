@@ -1,12 +1,12 @@
 /** `holdfast lead`: one candidate runs its command, and the others wait. */
+
 import { existsSync } from 'node:fs'
 import { expect, test } from 'vitest'
 import { connect } from '../../src/index.ts'
 import { closeAfterTest } from '../harness/helpers/cleanup.ts'
+import { type CliProcess, CliSandbox, until } from '../harness/helpers/cli.ts'
 import { sendCommand } from '../harness/servers/redis-groups.ts'
 import { RedisServer } from '../harness/servers/redis.ts'
-import type { CliProcess } from '../harness/helpers/cli.ts'
-import { CliSandbox, until } from '../harness/helpers/cli.ts'
 
 /** Writes into the log that it leads, and after SIGTERM that it ends. */
 const LEADER_SCRIPT = `trap 'echo "$WHO ends" >> $DIR/log; exit 3' TERM

@@ -1,11 +1,11 @@
 /** How the CLI prints names, and which arguments it does not take for a name. */
+
 import { writeFileSync } from 'node:fs'
 import { expect, test } from 'vitest'
 import { getDisplayWidth } from '../../src/cli/terminal.ts'
 import { connect } from '../harness/connect.ts'
 import { closeAfterTest } from '../harness/helpers/cleanup.ts'
-import type { ExitResult } from '../harness/helpers/cli.ts'
-import { BIN, CliSandbox } from '../harness/helpers/cli.ts'
+import { BIN, CliSandbox, type ExitResult } from '../harness/helpers/cli.ts'
 import { Terminal, hasTmux } from './helpers/terminal.ts'
 
 const PERSIAN = 'کتاب\u200Cها'

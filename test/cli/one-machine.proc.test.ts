@@ -1,10 +1,11 @@
 /** The CLI locks in local files only if its URL is `file:`. */
+
 import { existsSync } from 'node:fs'
 import { join } from 'node:path'
 import { expect, test } from 'vitest'
 import { COMMANDS } from '../../src/cli/commands/index.ts'
-import { Host } from '../harness/helpers/host.ts'
 import { BIN, CliSandbox } from '../harness/helpers/cli.ts'
+import { Host } from '../harness/helpers/host.ts'
 import { Terminal, hasTmux } from './helpers/terminal.ts'
 
 const TOKEN = `1.${'a'.repeat(22)}`

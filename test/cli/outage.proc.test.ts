@@ -1,10 +1,11 @@
 /** What the CLI says, and how it exits, while its server refuses connections. */
+
 import { expect, test } from 'vitest'
 import { connect } from '../../src/index.ts'
 import { closeAfterTest } from '../harness/helpers/cleanup.ts'
+import { BIN, CliSandbox } from '../harness/helpers/cli.ts'
 import { TcpProxy } from '../harness/proxies/tcp-proxy.ts'
 import { RedisServer } from '../harness/servers/redis.ts'
-import { BIN, CliSandbox } from '../harness/helpers/cli.ts'
 import { Terminal, hasTmux } from './helpers/terminal.ts'
 
 test.skipIf(!hasTmux)(

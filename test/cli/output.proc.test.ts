@@ -1,4 +1,5 @@
 /** A command whose only effect is its output fails if that output is lost. */
+
 import { spawn } from 'node:child_process'
 import { once } from 'node:events'
 import { open } from 'node:fs/promises'

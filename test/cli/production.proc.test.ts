@@ -1,4 +1,5 @@
 /** The CLI beside a stalled log reader, nested wrappers, and applications with a prefix. */
+
 import { execFileSync, spawn } from 'node:child_process'
 import { once } from 'node:events'
 import { constants, openSync, closeSync, createReadStream, writeSync } from 'node:fs'
@@ -8,8 +9,8 @@ import { expect, onTestFinished, test } from 'vitest'
 import { SignalProbe } from '../../src/cli/supervisor/signal-probe.ts'
 import { connect } from '../../src/index.ts'
 import { closeAfterTest } from '../harness/helpers/cleanup.ts'
-import { createTempDirectory } from '../harness/helpers/workers.ts'
 import { BIN, CliSandbox, until } from '../harness/helpers/cli.ts'
+import { createTempDirectory } from '../harness/helpers/workers.ts'
 
 test('a full stderr costs no lease, and its messages arrive when the reader resumes', async () => {
   const sandbox = new CliSandbox()

@@ -1,7 +1,7 @@
 /** `--quiet` hides progress and normal outcomes. It reports each problem, and only once. */
+
 import { once } from 'node:events'
-import type { AddressInfo, Socket } from 'node:net'
-import { connect as dial, createServer } from 'node:net'
+import { type AddressInfo, connect as dial, createServer, type Socket } from 'node:net'
 import { expect, onTestFinished, test } from 'vitest'
 import { connect } from '../../src/index.ts'
 import { closeAfterTest } from '../harness/helpers/cleanup.ts'

@@ -1,4 +1,5 @@
 /** An account that may only read, such as an analyst's, must not change a lock or a job. */
+
 import { existsSync } from 'node:fs'
 import { Redis } from 'ioredis'
 import { MongoClient } from 'mongodb'
@@ -9,10 +10,10 @@ import { closeAfterTest } from '../harness/helpers/cleanup.ts'
 import { CliSandbox, DAILY } from '../harness/helpers/cli.ts'
 import { DAILY as DAILY_SCHEDULE } from '../harness/helpers/jobs.ts'
 import { commandMongodb, queryMysql } from '../harness/servers/admin.ts'
-import type { ServerSpec } from '../harness/servers/database.ts'
 import {
   DatabaseServer,
   SECURED_MARIADB,
+  type ServerSpec,
   SINGLE_MONGODB,
   SYNCED_POSTGRES,
   withArgs,

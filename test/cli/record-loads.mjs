@@ -2,6 +2,7 @@
  * Loaded into a `holdfast` process: writes the URL of each CommonJS and ES module that is loaded to
  * the file $DIR/loaded.
  */
+
 import { appendFileSync } from 'node:fs'
 import { createRequire, register } from 'node:module'
 import { pathToFileURL } from 'node:url'

@@ -1,4 +1,5 @@
 /** What `holdfast release --force` confirms is what has happened. */
+
 import { expect, test } from 'vitest'
 import { connect } from '../../src/index.ts'
 import { closeAfterTest } from '../harness/helpers/cleanup.ts'

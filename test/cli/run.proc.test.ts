@@ -1,10 +1,9 @@
 /** `holdfast run` on one machine: its exit codes, what its command gets, and what it prints. */
+
 import { execFileSync, spawnSync } from 'node:child_process'
 import { chmodSync, chownSync, existsSync, mkdirSync, writeFileSync } from 'node:fs'
 import { describe, expect, test } from 'vitest'
 import { connect } from '../../src/index.ts'
-import { createRandom } from '../harness/random.ts'
-import { SEED } from '../harness/helpers/settings.ts'
 import {
   BIN,
   CliProcess,
@@ -14,6 +13,8 @@ import {
   until,
 } from '../harness/helpers/cli.ts'
 import { PID_NAMESPACE, requireNamespaces } from '../harness/helpers/namespaces.ts'
+import { SEED } from '../harness/helpers/settings.ts'
+import { createRandom } from '../harness/random.ts'
 
 describe('exit codes', () => {
   test('holdfast exits with the code of the command, or dies of the same signal', async () => {

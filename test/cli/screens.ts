@@ -2,6 +2,7 @@
  * `npm run generate screens`: types commands into real terminals (tmux), and saves the screens as pictures
  * for the documents.
  */
+
 import { execFileSync } from 'node:child_process'
 import { mkdirSync, mkdtempSync, rmSync, writeFileSync } from 'node:fs'
 import { tmpdir } from 'node:os'

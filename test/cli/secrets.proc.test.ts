@@ -1,11 +1,12 @@
 /** No error, no cause of an error and no output of the command line contains a password. */
+
 import { inspect } from 'node:util'
 import * as fc from 'fast-check'
 import { expect, test } from 'vitest'
 import { connect } from '../harness/connect.ts'
 import { closeAfterTest } from '../harness/helpers/cleanup.ts'
-import { RedisServer } from '../harness/servers/redis.ts'
 import { CliProcess } from '../harness/helpers/cli.ts'
+import { RedisServer } from '../harness/servers/redis.ts'
 
 /** Capital letters that no message contains, and all characters that mean something in a URL. */
 const PASSWORD_PARTS = [

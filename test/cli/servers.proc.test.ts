@@ -1,10 +1,11 @@
 /**
  * `holdfast run` with a server on the network. These tests cover what differs from a local store.
  */
+
 import { beforeEach, expect, onTestFinished, test } from 'vitest'
+import { CliSandbox } from '../harness/helpers/cli.ts'
 import { TcpProxy } from '../harness/proxies/tcp-proxy.ts'
 import { RedisServer } from '../harness/servers/redis.ts'
-import { CliSandbox } from '../harness/helpers/cli.ts'
 
 let server: RedisServer
 let proxy: TcpProxy

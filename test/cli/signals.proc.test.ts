@@ -2,6 +2,7 @@
  * Signals to `holdfast run` in each phase: while it waits, while its command runs, and after its
  * end. terminal.proc.test.ts has keys.
  */
+
 import { spawn } from 'node:child_process'
 import { readFileSync } from 'node:fs'
 import { constants } from 'node:os'
@@ -10,11 +11,11 @@ import { expect, onTestFinished, test, vi } from 'vitest'
 import { SignalHandler } from '../../src/cli/supervisor/signals.ts'
 import { connect } from '../../src/index.ts'
 import { realRuntime } from '../../src/runtime/runtime.ts'
-import { TcpProxy } from '../harness/proxies/tcp-proxy.ts'
 import { closeAfterTest } from '../harness/helpers/cleanup.ts'
+import { BIN, CliSandbox, DAILY, isProcessRunning, until } from '../harness/helpers/cli.ts'
+import { TcpProxy } from '../harness/proxies/tcp-proxy.ts'
 import { Etcd } from '../harness/servers/etcd.ts'
 import { RedisServer } from '../harness/servers/redis.ts'
-import { BIN, CliSandbox, DAILY, isProcessRunning, until } from '../harness/helpers/cli.ts'
 
 test.each(['SIGINT', 'SIGTERM', 'SIGHUP', 'SIGQUIT'] as const)(
   '%s while waiting cancels the request',

@@ -1,4 +1,5 @@
 /** Loaded into a `holdfast` process: its watchdog spends two minutes before it reads any input. */
+
 import fs from 'node:fs'
 import { syncBuiltinESMExports } from 'node:module'
 

@@ -2,6 +2,7 @@
  * Loaded into a `holdfast` process: its store appears to be on NFS. Once the file $DIR/up exists,
  * the wall clock of its watchdog jumps by two hours each second, as after repeated suspends.
  */
+
 import childProcess from 'node:child_process'
 import fs from 'node:fs'
 import { syncBuiltinESMExports } from 'node:module'

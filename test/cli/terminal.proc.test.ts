@@ -2,6 +2,7 @@
  * `holdfast run` at a real terminal. Only tmux gives a test a terminal on every system. Without
  * tmux, these tests are skipped.
  */
+
 import { describe, expect, test } from 'vitest'
 import { CliSandbox, DAILY, until } from '../harness/helpers/cli.ts'
 import { Terminal, hasTmux } from './helpers/terminal.ts'

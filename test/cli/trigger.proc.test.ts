@@ -1,7 +1,7 @@
 /** The exit code of `holdfast job trigger`, and its flags `--follow` and `--scheduled-at`. */
+
 import { expect, test } from 'vitest'
-import type { JobContext } from '../../src/index.ts'
-import { connect } from '../../src/index.ts'
+import { connect, type JobContext } from '../../src/index.ts'
 import { closeAfterTest } from '../harness/helpers/cleanup.ts'
 import { CliSandbox } from '../harness/helpers/cli.ts'
 

@@ -2,13 +2,20 @@
  * The promise under test: whatever happens to the `holdfast` process, its command is gone before
  * anyone else can hold the lock.
  */
+
 import { spawn } from 'node:child_process'
 import { readFileSync, writeFileSync } from 'node:fs'
 import { setTimeout as sleep } from 'node:timers/promises'
 import { describe, expect, onTestFinished, test } from 'vitest'
+import {
+  BIN,
+  type CliProcess,
+  CliSandbox,
+  findWatchdog,
+  isProcessRunning,
+  until,
+} from '../harness/helpers/cli.ts'
 import { IS_MATRIX } from '../harness/helpers/settings.ts'
-import type { CliProcess } from '../harness/helpers/cli.ts'
-import { BIN, CliSandbox, findWatchdog, isProcessRunning, until } from '../harness/helpers/cli.ts'
 
 /** How often each kill is repeated: `HOLDFAST_TRIALS=100 npx vitest run test/cli/watchdog`. */
 const trials = Number(process.env['HOLDFAST_TRIALS'] ?? (IS_MATRIX ? 3 : 1))

@@ -1,4 +1,5 @@
 /** The built package assigns only those globals that docs/process-effects.md lists. */
+
 import { execFile } from 'node:child_process'
 import { promisify } from 'node:util'
 import { beforeAll, describe, expect, test } from 'vitest'

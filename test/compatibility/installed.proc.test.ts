@@ -3,6 +3,7 @@
  * with only what the docs tell users to install. The quickest ones are part of `npm run test:all`,
  * and `npm run test:matrix installed` runs all of them.
  */
+
 import { spawn } from 'node:child_process'
 import { once } from 'node:events'
 import {
@@ -19,16 +20,15 @@ import { dirname, join } from 'node:path'
 import { createInterface } from 'node:readline'
 import { pathToFileURL } from 'node:url'
 import { afterAll, beforeAll, describe, expect, onTestFinished, test } from 'vitest'
-import { BACKEND_SERVERS } from '../harness/helpers/backend-servers.ts'
-import type { BackendServer } from '../harness/helpers/backend-servers.ts'
-import { RECIPE_SERVER, readCodeBlocks } from '../../tools/docs/pages.ts'
 import { connect } from '../../src/index.ts'
+import { RECIPE_SERVER, readCodeBlocks } from '../../tools/docs/pages.ts'
+import { BACKEND_SERVERS, type BackendServer } from '../harness/helpers/backend-servers.ts'
 import { closeAfterTest } from '../harness/helpers/cleanup.ts'
 import { expectOnlyOwnPath, readMounts } from '../harness/helpers/dashboard-mount.ts'
+import { pack } from '../harness/helpers/package.ts'
 import { IS_MATRIX } from '../harness/helpers/settings.ts'
 import { freePort } from '../harness/servers/free-port.ts'
 import { ClusterGroup, sendCommand } from '../harness/servers/redis-groups.ts'
-import { pack } from '../harness/helpers/package.ts'
 
 const workDirectory = mkdtempSync(join(tmpdir(), 'holdfast-installed-'))
 const servers = new Map<string, BackendServer>()

@@ -3,6 +3,7 @@
  * loaders` installs them. Without them, these tests are skipped.
  * test/compatibility/installed.proc.test.ts installs the package from scratch.
  */
+
 import { spawn } from 'node:child_process'
 import { once } from 'node:events'
 import {
@@ -17,8 +18,7 @@ import {
 import { tmpdir } from 'node:os'
 import { basename, dirname, join, resolve } from 'node:path'
 import { afterAll, beforeAll, describe, expect, test } from 'vitest'
-import type { BackendServer } from '../harness/helpers/backend-servers.ts'
-import { BACKEND_SERVERS } from '../harness/helpers/backend-servers.ts'
+import { BACKEND_SERVERS, type BackendServer } from '../harness/helpers/backend-servers.ts'
 import { install, pack } from '../harness/helpers/package.ts'
 
 const TOOLS = resolve('tools/deps/loaders/node_modules')

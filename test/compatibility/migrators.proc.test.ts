@@ -1,15 +1,16 @@
 /** The tools that docs/database-migrations.md names. `npm run test:matrix loaders` installs them. */
+
 import { execFile } from 'node:child_process'
 import { existsSync, mkdirSync, mkdtempSync, rmSync, writeFileSync } from 'node:fs'
 import { delimiter, dirname, join, resolve } from 'node:path'
-import pg from 'pg'
 import { createConnection } from 'mysql2/promise'
+import pg from 'pg'
 import { afterAll, describe, expect, onTestFinished, test } from 'vitest'
-import { connect } from '../../src/index.ts'
 import { sqlGuard } from '../../src/fencing/index.ts'
+import { connect } from '../../src/index.ts'
 import { readPage } from '../../tools/docs/pages.ts'
-import { DatabaseServer, SECURED_MARIADB, MONGODB, POSTGRES } from '../harness/servers/database.ts'
 import { closeAfterTest } from '../harness/helpers/cleanup.ts'
+import { DatabaseServer, SECURED_MARIADB, MONGODB, POSTGRES } from '../harness/servers/database.ts'
 import { RedisServer } from '../harness/servers/redis.ts'
 
 const TOOLS = resolve('tools/deps/loaders/node_modules')

@@ -1,4 +1,5 @@
 /** The package as a user gets it: packed, and installed into a project. */
+
 import { execFileSync, spawnSync } from 'node:child_process'
 import {
   cpSync,
@@ -13,10 +14,8 @@ import { tmpdir } from 'node:os'
 import { join, resolve } from 'node:path'
 import { afterAll, beforeAll, describe, expect, onTestFinished, test } from 'vitest'
 import { readHeadings, readLinks, toAnchor } from '../../tools/docs/pages.ts'
-import type { Bundle } from '../harness/helpers/bundle.ts'
-import { bundle } from '../harness/helpers/bundle.ts'
-import type { Tarball } from '../harness/helpers/package.ts'
-import { install, pack } from '../harness/helpers/package.ts'
+import { type Bundle, bundle } from '../harness/helpers/bundle.ts'
+import { install, pack, type Tarball } from '../harness/helpers/package.ts'
 
 /** The folder of the user's project. */
 let projectDirectory: string

@@ -2,6 +2,7 @@
  * Other runtimes (Bun, Deno), systems and processors, and processes with a faked clock. `npm run test:matrix loaders` installs the
  * runtimes.
  */
+
 import { execFileSync, spawn, spawnSync } from 'node:child_process'
 import { once } from 'node:events'
 import { readFileSync, readdirSync, renameSync, writeFileSync } from 'node:fs'
@@ -9,13 +10,13 @@ import { join, resolve } from 'node:path'
 import { createInterface } from 'node:readline'
 import { pathToFileURL } from 'node:url'
 import { describe, expect, onTestFinished, test } from 'vitest'
-import { Workerd } from '../harness/servers/workerd.ts'
 import { connect } from '../../src/index.ts'
-import { BIN, CliSandbox } from '../harness/helpers/cli.ts'
 import { BACKEND_SERVERS } from '../harness/helpers/backend-servers.ts'
 import { closeAfterTest } from '../harness/helpers/cleanup.ts'
+import { BIN, CliSandbox } from '../harness/helpers/cli.ts'
 import { PROBE_STALLED_SIGNAL, STALLED_SIGNAL_REPORT } from '../harness/helpers/stalled-signal.ts'
 import { createTempDirectory } from '../harness/helpers/workers.ts'
+import { Workerd } from '../harness/servers/workerd.ts'
 
 const LIBRARY = JSON.stringify(pathToFileURL(resolve('dist/index.js')).href)
 

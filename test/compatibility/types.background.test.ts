@@ -1,4 +1,5 @@
 /** The package as the compiler of a user sees it, in a strict project of its own. */
+
 import { spawnSync } from 'node:child_process'
 import { cpSync, mkdtempSync, mkdirSync, rmSync, symlinkSync, writeFileSync } from 'node:fs'
 import { tmpdir } from 'node:os'

@@ -2,6 +2,7 @@
  * Tests the store and `holdfast run` with Node for Windows: on Windows, or in Wine. For Wine, `npm run test:matrix loaders` installs that Node, and
  * Debian's package `wine` brings the rest. Wine's Node cannot write to a pipe, so all output goes to files.
  */
+
 import { execFileSync, spawn } from 'node:child_process'
 import {
   closeSync,
@@ -18,10 +19,10 @@ import { join, resolve } from 'node:path'
 import { setTimeout as sleep } from 'node:timers/promises'
 import { afterAll, beforeAll, describe, expect, onTestFailed, onTestFinished, test } from 'vitest'
 import { connect } from '../../src/index.ts'
-import { createRandom } from '../harness/random.ts'
 import { BACKEND_SERVERS } from '../harness/helpers/backend-servers.ts'
-import { until } from '../harness/helpers/until.ts'
 import { SEED } from '../harness/helpers/settings.ts'
+import { until } from '../harness/helpers/until.ts'
+import { createRandom } from '../harness/random.ts'
 
 const isWindows = process.platform === 'win32'
 const NODE = isWindows

@@ -1,8 +1,7 @@
 import { expect, test } from 'vitest'
-import type { QueueBug } from '../queue/model.ts'
 import { conformance, simulatedTime } from '../../src/testing/index.ts'
-import type { BackendBug } from './helpers/buggy-backend.ts'
-import { createBuggyBackendFactory } from './helpers/buggy-backend.ts'
+import type { QueueBug } from '../queue/model.ts'
+import { type BackendBug, createBuggyBackendFactory } from './helpers/buggy-backend.ts'
 
 const createSuite = (bug?: QueueBug | BackendBug, maxClockSkewMs = 0) =>
   conformance(async () => {

@@ -1,9 +1,10 @@
 /** The example store on Durable Objects. The conformance suite itself runs inside a Worker. */
+
 import { afterAll, beforeAll, describe, expect, test } from 'vitest'
-import { Workerd } from '../harness/servers/workerd.ts'
 import type { ReadResult, WriteRequest } from '../../src/store/store.ts'
 import { readPage } from '../../tools/docs/pages.ts'
 import { CASES } from '../harness/helpers/conformance/suite.ts'
+import { Workerd } from '../harness/servers/workerd.ts'
 
 const DAY_MS = 24 * 60 * 60 * 1000
 

@@ -1,9 +1,10 @@
 /** The conformance suite through `etcd grpc-proxy`. The matrix also runs it with a namespace. */
+
 import { createBackendForUrl } from '../../src/connect/connect.ts'
-import { IS_MATRIX } from '../harness/helpers/settings.ts'
-import { Etcd, startGrpcProxy } from '../harness/servers/etcd.ts'
 import { closeAfterFile } from '../harness/helpers/cleanup.ts'
 import { describeConformance, createRealTimeFixture } from '../harness/helpers/conformance/suite.ts'
+import { IS_MATRIX } from '../harness/helpers/settings.ts'
+import { Etcd, startGrpcProxy } from '../harness/servers/etcd.ts'
 
 const etcd = closeAfterFile(await Etcd.start())
 

@@ -1,8 +1,9 @@
 /** The short test on etcd that `npm test` runs. etcd.proc.test.ts runs all cases. */
+
 import { EtcdBackend, EtcdClient } from '../../src/backends/etcd/index.ts'
+import { createRealTimeFixture, describeConformance } from '../harness/helpers/conformance/suite.ts'
 import { startOrSkipFile } from '../harness/helpers/installed-server.ts'
 import { Etcd } from '../harness/servers/etcd.ts'
-import { createRealTimeFixture, describeConformance } from '../harness/helpers/conformance/suite.ts'
 
 const etcd = await startOrSkipFile('etcd', () => Etcd.start())
 

@@ -1,15 +1,16 @@
 /** Real etcd members. The matrix also runs three members, one of which may be down. */
+
 import { afterAll, beforeAll } from 'vitest'
 import { EtcdBackend, EtcdClient } from '../../src/backends/etcd/index.ts'
 import { createBackendForUrl } from '../../src/connect/connect.ts'
 import type { BackendFixture } from '../../src/testing/index.ts'
-import { Etcd } from '../harness/servers/etcd.ts'
-import { IS_MATRIX } from '../harness/helpers/settings.ts'
 import {
   describeConformance,
   describeOneClaimTimeout,
   createRealTimeFixture,
 } from '../harness/helpers/conformance/suite.ts'
+import { IS_MATRIX } from '../harness/helpers/settings.ts'
+import { Etcd } from '../harness/servers/etcd.ts'
 
 let singleMember: Etcd
 let threeMembers: Etcd | undefined

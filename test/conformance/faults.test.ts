@@ -1,10 +1,15 @@
 import { expect, test } from 'vitest'
-import { bindCommands, createRequest } from '../harness/helpers/commands.ts'
-import type { LockRequest } from '../../src/contract.ts'
 import { memoryBackend } from '../../src/backends/memory/index.ts'
-import type { Fault, FaultPlan, FaultPreset, CallKind } from '../harness/proxies/faulty-backend.ts'
-import { createFaultyBackend } from '../harness/proxies/faulty-backend.ts'
+import type { LockRequest } from '../../src/contract.ts'
 import { SimulatedTime, simulatedTime } from '../../src/testing/simulated.ts'
+import { bindCommands, createRequest } from '../harness/helpers/commands.ts'
+import {
+  type CallKind,
+  createFaultyBackend,
+  type Fault,
+  type FaultPlan,
+  type FaultPreset,
+} from '../harness/proxies/faulty-backend.ts'
 
 const requestBy = (ownerToken: string): LockRequest =>
   createRequest('a', { ownerToken, weight: 1, capacity: 1, ttlMs: 10_000, waiterTtlMs: 5000 })

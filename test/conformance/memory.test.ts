@@ -1,14 +1,14 @@
 import { expect, test } from 'vitest'
-import type { Backend } from '../../src/contract.ts'
 import { memoryBackend } from '../../src/backends/memory/index.ts'
+import type { Backend } from '../../src/contract.ts'
 import type { BackendFixture } from '../../src/testing/index.ts'
 import { SimulatedTime, simulatedTime } from '../../src/testing/simulated.ts'
-import { createFaultyBackend } from '../harness/proxies/faulty-backend.ts'
+import { createBackendView } from '../harness/helpers/backend-view.ts'
 import {
   describeConformance,
   describeOneClaimTimeout,
 } from '../harness/helpers/conformance/suite.ts'
-import { createBackendView } from '../harness/helpers/backend-view.ts'
+import { createFaultyBackend } from '../harness/proxies/faulty-backend.ts'
 
 function createFixture(): BackendFixture {
   const time = simulatedTime()

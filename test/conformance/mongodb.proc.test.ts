@@ -1,17 +1,18 @@
 /** MongoDB: through a URL, and through the user's client. */
+
 import { createRequire } from 'node:module'
 import { MongoClient } from 'mongodb'
 import { afterAll, beforeAll, describe, expect, test, vi } from 'vitest'
+import { LazyBackend } from '../../src/backend-kit/lazy-backend.ts'
 import {
   createMongoBackend,
   createMongoBackendFromClient,
 } from '../../src/backends/mongodb/index.ts'
 import { loadMongoDriver } from '../../src/backends/mongodb/load-driver.ts'
-import { LazyBackend } from '../../src/backend-kit/lazy-backend.ts'
 import { eventTests } from '../../src/testing/conformance/events.ts'
-import { DatabaseServer, MONGODB, withFakeClock } from '../harness/servers/database.ts'
-import { describeConformance, createRealTimeFixture } from '../harness/helpers/conformance/suite.ts'
 import { createServerClock } from '../harness/helpers/conformance/skip-time.ts'
+import { describeConformance, createRealTimeFixture } from '../harness/helpers/conformance/suite.ts'
+import { DatabaseServer, MONGODB, withFakeClock } from '../harness/servers/database.ts'
 
 // With more cases at a time, a busy machine delays commands for longer than their time limit.
 vi.setConfig({ maxConcurrency: 3 })

@@ -1,13 +1,14 @@
 /** MariaDB: through a URL, and through the user's pool. */
+
 import { createPool as withCallbacks } from 'mysql2'
 import { createPool } from 'mysql2/promise'
 import { afterAll, beforeAll, describe } from 'vitest'
 import { createMysqlBackend, createMysqlBackendFromPool } from '../../src/backends/mysql/index.ts'
 import { parseMysqlUrl } from '../../src/backends/mysql/url.ts'
+import { createServerClock } from '../harness/helpers/conformance/skip-time.ts'
+import { describeConformance, createRealTimeFixture } from '../harness/helpers/conformance/suite.ts'
 import { DatabaseServer, MARIADB, withFakeClock } from '../harness/servers/database.ts'
 import { startMariadb } from '../harness/servers/mariadb.ts'
-import { describeConformance, createRealTimeFixture } from '../harness/helpers/conformance/suite.ts'
-import { createServerClock } from '../harness/helpers/conformance/skip-time.ts'
 
 const clock = createServerClock()
 const isMissing = DatabaseServer.isMissing(MARIADB)

@@ -1,4 +1,5 @@
 /** A real database, through each client. */
+
 import { PGlite } from '@electric-sql/pglite'
 import pg from 'pg'
 import postgresJs from 'postgres'
@@ -12,18 +13,18 @@ import {
 import { parsePostgresUrl } from '../../src/backends/postgres/url.ts'
 import { eventTests } from '../../src/testing/conformance/events.ts'
 import type { BackendFixture } from '../../src/testing/index.ts'
+import { createServerClock } from '../harness/helpers/conformance/skip-time.ts'
+import {
+  describeConformance,
+  describeOneClaimTimeout,
+  createRealTimeFixture,
+} from '../harness/helpers/conformance/suite.ts'
 import {
   DatabaseServer,
   SYNCED_POSTGRES,
   pgbouncer,
   withFakeClock,
 } from '../harness/servers/database.ts'
-import {
-  describeConformance,
-  describeOneClaimTimeout,
-  createRealTimeFixture,
-} from '../harness/helpers/conformance/suite.ts'
-import { createServerClock } from '../harness/helpers/conformance/skip-time.ts'
 
 const clock = createServerClock()
 const isMissing = DatabaseServer.isMissing(SYNCED_POSTGRES)

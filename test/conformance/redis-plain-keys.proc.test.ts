@@ -1,14 +1,15 @@
 /** The cases for exclusive locks, on a backend that also holds plain keys. */
+
 import { expect, test } from 'vitest'
-import { RedisServer } from '../harness/servers/redis.ts'
-import { createClientForLocation } from '../../src/backends/redis/topology/connection-factory.ts'
 import { RedisBackend } from '../../src/backends/redis/index.ts'
+import { createClientForLocation } from '../../src/backends/redis/topology/connection-factory.ts'
 import { parseRedisUrl } from '../../src/backends/redis/url.ts'
 import type { Command } from '../../src/contract.ts'
 import { closeAfterFile } from '../harness/helpers/cleanup.ts'
 import { runCase } from '../harness/helpers/conformance/run-case.ts'
-import { CASES, createRealTimeFixture } from '../harness/helpers/conformance/suite.ts'
 import { createServerClock } from '../harness/helpers/conformance/skip-time.ts'
+import { CASES, createRealTimeFixture } from '../harness/helpers/conformance/suite.ts'
+import { RedisServer } from '../harness/servers/redis.ts'
 
 const clock = createServerClock()
 const server = closeAfterFile(await RedisServer.startWith({ env: clock?.env }))

@@ -1,12 +1,13 @@
 /** Redis servers that are sharded behind a single `redis://` endpoint. */
+
 import { describe } from 'vitest'
 import { createBackendForUrl } from '../../src/connect/connect.ts'
 import { eventTests } from '../../src/testing/conformance/events.ts'
 import { closeAfterFile } from '../harness/helpers/cleanup.ts'
+import { createServerClock } from '../harness/helpers/conformance/skip-time.ts'
+import { describeConformance, createRealTimeFixture } from '../harness/helpers/conformance/suite.ts'
 import { startSingleNodeCluster } from '../harness/servers/redis-groups.ts'
 import { isTwemproxyMissing, startTwemproxy } from '../harness/servers/twemproxy.ts'
-import { describeConformance, createRealTimeFixture } from '../harness/helpers/conformance/suite.ts'
-import { createServerClock } from '../harness/helpers/conformance/skip-time.ts'
 
 /** The cases that call `list`, which needs `SCAN`. */
 const LISTING = [

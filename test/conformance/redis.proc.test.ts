@@ -1,23 +1,23 @@
 /** A real server, through each client. */
+
 import { Redis } from 'ioredis'
 import { Redis as Redis5 } from 'ioredis5'
 import * as nodeRedisPackage from 'redis'
 import { createClient as createClient5 } from 'redis5'
-import type { RedisLike } from '../../src/backends/redis/index.ts'
+import { redis, RedisBackend, type RedisLike } from '../../src/backends/redis/index.ts'
 import { createClientForLocation } from '../../src/backends/redis/topology/connection-factory.ts'
-import { RedisBackend, redis } from '../../src/backends/redis/index.ts'
 import { parseRedisUrl } from '../../src/backends/redis/url.ts'
 import { createBackendForUrl } from '../../src/connect/connect.ts'
-import { IS_MATRIX } from '../harness/helpers/settings.ts'
 import { closeAfterFile } from '../harness/helpers/cleanup.ts'
-import { ReplicaGroup } from '../harness/servers/redis-groups.ts'
-import { RedisServer } from '../harness/servers/redis.ts'
+import { createServerClock } from '../harness/helpers/conformance/skip-time.ts'
 import {
   describeConformance,
   describeOneClaimTimeout,
   createRealTimeFixture,
 } from '../harness/helpers/conformance/suite.ts'
-import { createServerClock } from '../harness/helpers/conformance/skip-time.ts'
+import { IS_MATRIX } from '../harness/helpers/settings.ts'
+import { ReplicaGroup } from '../harness/servers/redis-groups.ts'
+import { RedisServer } from '../harness/servers/redis.ts'
 
 const clock = createServerClock()
 const server = closeAfterFile(await RedisServer.startWith({ env: clock?.env }))

@@ -1,4 +1,5 @@
 /** What a program does without any URL: it never locks in local files, unless it chose them. */
+
 import { existsSync } from 'node:fs'
 import { join } from 'node:path'
 import { expect, test } from 'vitest'

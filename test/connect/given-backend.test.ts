@@ -1,4 +1,5 @@
 /** A backend that the application has passed to `connect` outlives the client. */
+
 import { expect, test, vi } from 'vitest'
 import { connect as connectToStore, createBackend } from '../../src/entry-points/store.ts'
 import { connect } from '../../src/index.ts'

@@ -3,11 +3,10 @@ import { Cluster } from 'ioredis'
 import pg from 'pg'
 import { afterEach, expect, test, vi } from 'vitest'
 import { connect as connectToRedis } from '../../src/entry-points/redis.ts'
-import type { Locks } from '../../src/index.ts'
-import { connect } from '../../src/index.ts'
+import { connect, type Locks } from '../../src/index.ts'
 import { memoryBackend } from '../../src/testing/index.ts'
-import { collectWarnings } from '../harness/helpers/world.ts'
 import { closeAfterTest } from '../harness/helpers/cleanup.ts'
+import { collectWarnings } from '../harness/helpers/world.ts'
 
 afterEach(() => void vi.unstubAllGlobals())
 

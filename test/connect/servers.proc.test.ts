@@ -1,4 +1,5 @@
 /** Runs the entry point of each backend from the built package, against a real server. */
+
 import { execFile } from 'node:child_process'
 import { cpSync, mkdirSync, rmSync, symlinkSync, writeFileSync } from 'node:fs'
 import { join, resolve } from 'node:path'

@@ -1,9 +1,9 @@
 import { expect, test, vi } from 'vitest'
-import * as main from '../../src/index.ts'
 import * as entryPoint from '../../src/entry-points/store.ts'
+import * as main from '../../src/index.ts'
 import { memoryBackend } from '../../src/testing/index.ts'
-import { StoreFixture } from '../harness/helpers/store-fixture.ts'
 import { closeAfterTest } from '../harness/helpers/cleanup.ts'
+import { StoreFixture } from '../harness/helpers/store-fixture.ts'
 
 const { connect, createBackend } = entryPoint
 

@@ -1,4 +1,5 @@
 /** The URL that an error suggests. `test/docs/advice/urls.proc.test.ts` follows it to a lock. */
+
 import { expect, test } from 'vitest'
 import { connect as connectMysql } from '../../src/entry-points/mysql.ts'
 import { connect as connectRedis } from '../../src/entry-points/redis.ts'

@@ -1,13 +1,13 @@
 /** What must already be true at the moment when a call returns, or a process wakes up. */
+
 import { expect, test, vi } from 'vitest'
-import type { RequestRef } from '../../src/contract.ts'
-import { DATA_LOSS_CHECK_INTERVAL_MS } from '../../src/contract.ts'
+import { DATA_LOSS_CHECK_INTERVAL_MS, type RequestRef } from '../../src/contract.ts'
 import type { InternalLease } from '../../src/core/lease/lease.ts'
 import { BackendError } from '../../src/errors/errors.ts'
 import type { Lease } from '../../src/index.ts'
 import { connect } from '../harness/connect.ts'
-import { executeSingle } from '../harness/helpers/commands.ts'
 import { createBackendView } from '../harness/helpers/backend-view.ts'
+import { executeSingle } from '../harness/helpers/commands.ts'
 import { createWorld } from '../harness/helpers/world.ts'
 import type { FaultPlan } from '../harness/proxies/faulty-backend.ts'
 

@@ -1,4 +1,5 @@
 /** A test environment such as jsdom replaces globals of Node by those of a browser. */
+
 import { expect, test, vi } from 'vitest'
 
 test('locks work with the globals of a browser and an AbortSignal of Node', async () => {

@@ -1,10 +1,10 @@
 /** Async contexts on real servers, whose connections serve many requests. */
+
 import { AsyncLocalStorage } from 'node:async_hooks'
 import { setFlagsFromString } from 'node:v8'
 import { runInNewContext } from 'node:vm'
 import { expect, onTestFinished, test } from 'vitest'
-import type { Locks } from '../../src/index.ts'
-import { connect, subscribe } from '../../src/index.ts'
+import { connect, type Locks, subscribe } from '../../src/index.ts'
 import { BACKEND_SERVERS } from '../harness/helpers/backend-servers.ts'
 import { closeAfterTest } from '../harness/helpers/cleanup.ts'
 import { DAILY } from '../harness/helpers/jobs.ts'

@@ -1,4 +1,5 @@
 /** Events run in the async context of their call, and background work in that of no call. */
+
 import { AsyncLocalStorage } from 'node:async_hooks'
 import { subscribe, unsubscribe } from 'node:diagnostics_channel'
 import { expect, onTestFinished, test, vi } from 'vitest'

@@ -1,9 +1,9 @@
 /** Callers that wait for each other get a warning that names the locks. */
+
 import { expect, test } from 'vitest'
 import type { Locks, Semaphore } from '../../src/index.ts'
-import type { Process } from '../harness/helpers/world.ts'
-import { collectWarnings, createWorld } from '../harness/helpers/world.ts'
 import { TIMED_OUT } from '../harness/helpers/busy-errors.ts'
+import { collectWarnings, createWorld, type Process } from '../harness/helpers/world.ts'
 
 /** Holds `outer`, and acquires `inner` a moment later. */
 function acquireNested(

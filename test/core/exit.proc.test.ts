@@ -1,19 +1,18 @@
 /** What holdfast does to its host process, and what happens to locks when that process ends. */
-import type { ChildProcessWithoutNullStreams } from 'node:child_process'
-import { spawn, spawnSync } from 'node:child_process'
+
+import { type ChildProcessWithoutNullStreams, spawn, spawnSync } from 'node:child_process'
 import { cpSync, mkdtempSync, readFileSync, rmSync, symlinkSync } from 'node:fs'
 import { tmpdir } from 'node:os'
 import { join, resolve } from 'node:path'
 import { afterAll, beforeAll, describe, expect, onTestFinished, test } from 'vitest'
-import type { BackendServer } from '../harness/helpers/backend-servers.ts'
-import { BACKEND_SERVERS } from '../harness/helpers/backend-servers.ts'
 import { connect } from '../harness/connect.ts'
+import { BACKEND_SERVERS, type BackendServer } from '../harness/helpers/backend-servers.ts'
 import { closeAfterFile, closeAfterTest } from '../harness/helpers/cleanup.ts'
-import { TcpProxy } from '../harness/proxies/tcp-proxy.ts'
-import { RedisServer } from '../harness/servers/redis.ts'
-import { createTempDirectory } from '../harness/helpers/workers.ts'
 import { DAILY } from '../harness/helpers/jobs.ts'
 import { requireNamespaces } from '../harness/helpers/namespaces.ts'
+import { createTempDirectory } from '../harness/helpers/workers.ts'
+import { TcpProxy } from '../harness/proxies/tcp-proxy.ts'
+import { RedisServer } from '../harness/servers/redis.ts'
 
 const redis = closeAfterFile(await RedisServer.start())
 

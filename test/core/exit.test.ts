@@ -1,8 +1,13 @@
 /** What keeps a process alive, and what it leaves behind, on a simulated event loop. */
+
 import { expect, test } from 'vitest'
 import type { Locks } from '../../src/index.ts'
-import type { ProcessOptions } from '../harness/helpers/world.ts'
-import { collectWarnings, createWorld, trackOutcome } from '../harness/helpers/world.ts'
+import {
+  collectWarnings,
+  createWorld,
+  type ProcessOptions,
+  trackOutcome,
+} from '../harness/helpers/world.ts'
 
 const hang = (): Promise<never> => new Promise(() => {})
 

@@ -1,8 +1,8 @@
 import { expect, test } from 'vitest'
-import { bindCommands } from '../harness/helpers/commands.ts'
 import { MAX_CAPACITY } from '../../src/contract.ts'
-import { createWorld } from '../harness/helpers/world.ts'
 import { REFUSED, TIMED_OUT } from '../harness/helpers/busy-errors.ts'
+import { bindCommands } from '../harness/helpers/commands.ts'
+import { createWorld } from '../harness/helpers/world.ts'
 
 test('the error about a holder contains no terminal control characters', async () => {
   const { locks, sharedBackend } = createWorld()

@@ -1,7 +1,12 @@
 import { expect, expectTypeOf, onTestFinished, test, vi } from 'vitest'
-import type { LossReason, OwnerInfo } from '../../src/index.ts'
 import { BackendError } from '../../src/errors/errors.ts'
-import { HoldfastError, connect, isHoldfastError } from '../../src/index.ts'
+import {
+  connect,
+  HoldfastError,
+  isHoldfastError,
+  type LossReason,
+  type OwnerInfo,
+} from '../../src/index.ts'
 import { collectWarnings, createWorld } from '../harness/helpers/world.ts'
 
 function setDefaultUrl(url: string): void {

@@ -1,8 +1,9 @@
 /** A client, a lease and a job handle the second incident like the first, and after a long history. */
+
 import { expect, test } from 'vitest'
 import { BackendError } from '../../src/errors/errors.ts'
-import type { Fault } from '../harness/proxies/faulty-backend.ts'
 import { collectWarnings, createWorld, trackOutcome } from '../harness/helpers/world.ts'
+import type { Fault } from '../harness/proxies/faulty-backend.ts'
 
 function setUp() {
   let fault: Fault | undefined

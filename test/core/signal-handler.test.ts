@@ -1,4 +1,5 @@
 /** `handleSignals` in simulated time. exit.proc.test.ts sends real signals to real processes. */
+
 import type { EventEmitter } from 'node:events'
 import { expect, onTestFinished, test, vi } from 'vitest'
 import { LOCAL_POLICY } from '../../src/backends/file/policy.ts'

@@ -1,15 +1,16 @@
 /**
  * On every backend, a waiter is told who holds the lock, and whether that is its parent process.
  */
+
 import { spawn } from 'node:child_process'
 import { subscribe, unsubscribe } from 'node:diagnostics_channel'
 import { once } from 'node:events'
 import { expect, test } from 'vitest'
 import type { HoldfastEvents } from '../../src/index.ts'
-import { BACKEND_SERVERS } from '../harness/helpers/backend-servers.ts'
 import { connect } from '../harness/connect.ts'
-import { closeAfterTest } from '../harness/helpers/cleanup.ts'
+import { BACKEND_SERVERS } from '../harness/helpers/backend-servers.ts'
 import { TIMED_OUT } from '../harness/helpers/busy-errors.ts'
+import { closeAfterTest } from '../harness/helpers/cleanup.ts'
 
 const CHILD_PROGRAM = `import { connectWithTimeouts } from '${new URL('../../src/connect/connect.ts', import.meta.url).href}'
 const locks = connectWithTimeouts({ slowAcquireAfterMs: 200, slowAcquireIntervalMs: 500 }, process.env.URL)

@@ -1,9 +1,10 @@
 /** A caller that waits for more than a few seconds is told who holds the lock. */
+
 import { subscribe, unsubscribe } from 'node:diagnostics_channel'
 import { expect, onTestFinished, test } from 'vitest'
 import type { HoldfastEvents, Locks } from '../../src/index.ts'
-import { trackOutcome, collectWarnings, createWorld } from '../harness/helpers/world.ts'
 import { TIMED_OUT } from '../harness/helpers/busy-errors.ts'
+import { trackOutcome, collectWarnings, createWorld } from '../harness/helpers/world.ts'
 
 type SlowAcquireEvent = HoldfastEvents['holdfast:slow-acquire']
 

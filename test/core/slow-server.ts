@@ -1,12 +1,12 @@
 /** A backend with a limited throughput in simulated time, for tests of flow control. */
+
 import { memoryBackend } from '../../src/backends/memory/index.ts'
 import type { InternalLimits } from '../../src/connect/config.ts'
 import type { Backend, BackendEvent, Command, CommandResult } from '../../src/contract.ts'
 import type { Locks } from '../../src/locks.ts'
-import type { SimulatedTime } from '../../src/testing/simulated.ts'
-import { simulatedTime } from '../../src/testing/simulated.ts'
-import { createBackendView } from '../harness/helpers/backend-view.ts'
+import { type SimulatedTime, simulatedTime } from '../../src/testing/simulated.ts'
 import { connect } from '../harness/connect.ts'
+import { createBackendView } from '../harness/helpers/backend-view.ts'
 
 export interface SlowServer {
   readonly time: SimulatedTime

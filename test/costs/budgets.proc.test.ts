@@ -5,13 +5,13 @@
  * Redis's commands and etcd's commits have no slack, except in a listing. The other budgets leave
  * some for the version of the server, for batching, and for the reads that start a watch on etcd.
  */
+
 import { beforeAll, describe, expect, test } from 'vitest'
+import { METERED_SERVERS, type MeteredServer } from '../harness/costs/servers.ts'
+import { Testbed } from '../harness/costs/testbed.ts'
 import { closeAfterTest } from '../harness/helpers/cleanup.ts'
 import type { Counts } from '../harness/servers/meters.ts'
 import * as operations from './operations.ts'
-import type { MeteredServer } from '../harness/costs/servers.ts'
-import { METERED_SERVERS } from '../harness/costs/servers.ts'
-import { Testbed } from '../harness/costs/testbed.ts'
 
 /** One number holds for both sizes. A pair marks a cost that depends on the size. */
 type Budget = number | readonly [small: number, large: number]

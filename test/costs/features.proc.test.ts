@@ -9,13 +9,16 @@
  * - The concurrent requests of a CLI process reach Redis or etcd one by one.
  * - A holder on etcd watches its keys after 25 ms, as that of a multi-lock or a job may.
  */
+
 import { beforeAll, describe, expect, test } from 'vitest'
-import type { FeatureName } from '../harness/costs/features.ts'
-import { FEATURES, listFeatures } from '../harness/costs/features.ts'
-import type { Costs } from '../harness/costs/sample-costs.ts'
-import { getLeastCosts, sampleCosts } from '../harness/costs/sample-costs.ts'
-import type { MeteredServer, ServerKind } from '../harness/costs/servers.ts'
-import { METERED_SERVERS, SERVER_KINDS } from '../harness/costs/servers.ts'
+import { type FeatureName, FEATURES, listFeatures } from '../harness/costs/features.ts'
+import { type Costs, getLeastCosts, sampleCosts } from '../harness/costs/sample-costs.ts'
+import {
+  METERED_SERVERS,
+  type MeteredServer,
+  SERVER_KINDS,
+  type ServerKind,
+} from '../harness/costs/servers.ts'
 import { CURRENT_BUILD } from '../harness/costs/stage.ts'
 import { Testbed } from '../harness/costs/testbed.ts'
 import { closeAfterTest } from '../harness/helpers/cleanup.ts'

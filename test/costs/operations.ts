@@ -1,15 +1,13 @@
 /** The rows of the table of budgets. Each function fills a server, and measures one operation. */
+
 import { expect } from 'vitest'
-import type { LockRequest } from '../../src/contract.ts'
-import { MAX_CAPACITY } from '../../src/contract.ts'
+import { type LockRequest, MAX_CAPACITY } from '../../src/contract.ts'
 import type { Lease, Locks } from '../../src/index.ts'
+import { holdLocks, repeat } from '../harness/costs/fixtures.ts'
+import { CLAIM_TIMEOUT_MS, ROUNDS, type Testbed } from '../harness/costs/testbed.ts'
 import { closeAfterTest } from '../harness/helpers/cleanup.ts'
 import { bindCommands } from '../harness/helpers/commands.ts'
-import type { Counts } from '../harness/servers/meters.ts'
-import { countDuring } from '../harness/servers/meters.ts'
-import { holdLocks, repeat } from '../harness/costs/fixtures.ts'
-import type { Testbed } from '../harness/costs/testbed.ts'
-import { CLAIM_TIMEOUT_MS, ROUNDS } from '../harness/costs/testbed.ts'
+import { countDuring, type Counts } from '../harness/servers/meters.ts'
 
 /** Acquires and releases a lock, while other locks are held. */
 export async function useFreeLock(testbed: Testbed, heldLocks: number): Promise<Counts> {

@@ -1,4 +1,5 @@
 /** What a client costs the other sessions of PostgreSQL: row locks, and a wake-up for each NOTIFY. */
+
 import { describe, expect, onTestFinished, test } from 'vitest'
 import type { Connection } from '../../src/backends/postgres/client.ts'
 import { connectToFirstWritableServer } from '../../src/backends/postgres/connection.ts'

@@ -1,7 +1,7 @@
 /** The meter behind the budgets of round trips. */
+
 import { once } from 'node:events'
-import type { AddressInfo, Socket } from 'node:net'
-import { connect, createServer } from 'node:net'
+import { type AddressInfo, connect, createServer, type Socket } from 'node:net'
 import { expect, onTestFinished, test } from 'vitest'
 import { closeAfterTest } from '../harness/helpers/cleanup.ts'
 import { RoundTripMeter } from '../harness/proxies/round-trip-meter.ts'

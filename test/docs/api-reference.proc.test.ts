@@ -1,6 +1,7 @@
 /**
  * Runs TypeDoc, which is too slow for `npm test`. reference.test.ts checks what the pages cover.
  */
+
 import { spawnSync } from 'node:child_process'
 import { mkdtempSync, readdirSync, rmSync } from 'node:fs'
 import { tmpdir } from 'node:os'

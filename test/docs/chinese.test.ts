@@ -2,6 +2,7 @@
  * The Chinese pages have the code of the English ones. They are as new, or they tell the reader
  * that they are not.
  */
+
 import { createHash } from 'node:crypto'
 import { globSync } from 'node:fs'
 import { dirname, relative } from 'node:path/posix'

@@ -1,4 +1,5 @@
 /** The fast check of what site.background.test.ts measures in a browser. */
+
 import { globSync } from 'node:fs'
 import { expect, test } from 'vitest'
 import { MAX_CODE_COLUMNS, documents, readPage } from '../../tools/docs/pages.ts'

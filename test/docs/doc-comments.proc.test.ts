@@ -1,4 +1,5 @@
 /** Checks the hover documentation in the declarations that `tsc` emits during the build. */
+
 import { spawnSync } from 'node:child_process'
 import {
   globSync,

@@ -1,4 +1,5 @@
 /** A guide shows a small, complete example first. Longer programs come further down. */
+
 import { expect, test } from 'vitest'
 import { RECIPE_PAGES, pages, readCodeBlocks, readPage } from '../../tools/docs/pages.ts'
 

@@ -2,14 +2,14 @@ import { existsSync, globSync, readFileSync } from 'node:fs'
 import { describe, expect, test } from 'vitest'
 import { STATUSES } from '../../src/admin/statuses.ts'
 import { channels } from '../../src/core/lease/events.ts'
-import type { HoldfastErrorCode } from '../../src/index.ts'
 import {
+  connect,
   HoldfastError,
+  type HoldfastErrorCode,
+  httpStatus,
   LeaseLostError,
   LockBusyError,
   StaleFencingTokenError,
-  connect,
-  httpStatus,
 } from '../../src/index.ts'
 import {
   toAnchor,

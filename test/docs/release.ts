@@ -2,9 +2,10 @@
  * `node test/docs/release.ts`: packs the package for npm, with the repository's URL and absolute
  * links. It modifies files, so only the `release` workflow runs it, on a disposable clone.
  */
+
 import { readFileSync, writeFileSync } from 'node:fs'
-import { pack } from '../harness/helpers/package.ts'
 import { readPage } from '../../tools/docs/pages.ts'
+import { pack } from '../harness/helpers/package.ts'
 
 /**
  * Returns the README with links to the files of a release.

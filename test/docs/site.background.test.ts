@@ -1,10 +1,10 @@
 /** Builds the documentation site, and tests it in a real browser. */
+
 import { execFileSync } from 'node:child_process'
 import { existsSync, globSync, readFileSync } from 'node:fs'
 import { join } from 'node:path'
 import { gzipSync } from 'node:zlib'
-import type { Browser, Page } from 'playwright-core'
-import { chromium } from 'playwright-core'
+import { type Browser, chromium, type Page } from 'playwright-core'
 import { afterAll, beforeAll, describe, expect, test } from 'vitest'
 import { MAX_CODE_COLUMNS, RECIPE_PAGES } from '../../tools/docs/pages.ts'
 import {

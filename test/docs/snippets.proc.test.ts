@@ -2,35 +2,33 @@
  * Type-checks every snippet of the documents, and runs it as a program of its own, with the built
  * package.
  */
-import type { ChildProcessWithoutNullStreams } from 'node:child_process'
-import { execFile, spawn } from 'node:child_process'
-import { globSync, mkdirSync, mkdtempSync, rmSync, symlinkSync, writeFileSync } from 'node:fs'
+
+import { type ChildProcessWithoutNullStreams, execFile, spawn } from 'node:child_process'
 import { once } from 'node:events'
-import { DatabaseSync } from 'node:sqlite'
+import { globSync, mkdirSync, mkdtempSync, rmSync, symlinkSync, writeFileSync } from 'node:fs'
 import { tmpdir } from 'node:os'
 import { basename, delimiter, dirname, join, resolve } from 'node:path'
+import { DatabaseSync } from 'node:sqlite'
 import { Redis } from 'ioredis'
 import pg from 'pg'
 import { afterAll, beforeAll, expect, onTestFinished, test } from 'vitest'
 import { connect } from '../../src/index.ts'
-import { DatabaseServer, MONGODB, MARIADB, POSTGRES } from '../harness/servers/database.ts'
-import { closeAfterTest } from '../harness/helpers/cleanup.ts'
-import { startMariadb } from '../harness/servers/mariadb.ts'
-import { PACKAGES } from '../harness/helpers/host.ts'
-import type { UpstashProxy } from '../harness/proxies/upstash-proxy.ts'
-import { startUpstashProxy } from '../harness/proxies/upstash-proxy.ts'
-import type { Dynalite } from '../harness/servers/dynalite.ts'
-import { isDynaliteMissing, startDynalite } from '../harness/servers/dynalite.ts'
-import { Etcd } from '../harness/servers/etcd.ts'
-import { RedisServer } from '../harness/servers/redis.ts'
-import type { CodeBlock } from '../../tools/docs/pages.ts'
 import {
+  type CodeBlock,
+  pages,
+  readCodeBlocks,
+  readPage,
   RECIPE_PAGES,
   RECIPE_SERVER,
-  readCodeBlocks,
-  pages,
-  readPage,
 } from '../../tools/docs/pages.ts'
+import { closeAfterTest } from '../harness/helpers/cleanup.ts'
+import { PACKAGES } from '../harness/helpers/host.ts'
+import { startUpstashProxy, type UpstashProxy } from '../harness/proxies/upstash-proxy.ts'
+import { DatabaseServer, MONGODB, MARIADB, POSTGRES } from '../harness/servers/database.ts'
+import { type Dynalite, isDynaliteMissing, startDynalite } from '../harness/servers/dynalite.ts'
+import { Etcd } from '../harness/servers/etcd.ts'
+import { startMariadb } from '../harness/servers/mariadb.ts'
+import { RedisServer } from '../harness/servers/redis.ts'
 
 /** Variables and functions that snippets use without declaring them. */
 const HIDDEN_DECLARATIONS: Record<string, string> = {

@@ -1,4 +1,5 @@
 /** The tests of the snippets set `HOLDFAST_URL`. A reader only does so if the page says it. */
+
 import { expect, test } from 'vitest'
 import { pages, readCodeBlocks, readPage } from '../../tools/docs/pages.ts'
 

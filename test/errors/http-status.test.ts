@@ -1,12 +1,12 @@
 import { setTimeout as sleep } from 'node:timers/promises'
 import { expect, test } from 'vitest'
-import type { HoldfastErrorCode } from '../../src/index.ts'
 import {
   HoldfastError,
+  type HoldfastErrorCode,
+  httpStatus,
   LeaseLostError,
   LockBusyError,
   StaleFencingTokenError,
-  httpStatus,
 } from '../../src/index.ts'
 import { createWorld } from '../harness/helpers/world.ts'
 

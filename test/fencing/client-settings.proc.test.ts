@@ -3,8 +3,12 @@
  * extensions, plugins and hooks. Each test runs with both, so the client itself confirms what is
  * expected. The adapters are read from the guide.
  */
-import { EntitySchema as MikroEntity, RequestContext } from '@mikro-orm/postgresql'
-import type { EntityManager as MikroManager } from '@mikro-orm/postgresql'
+
+import {
+  type EntityManager as MikroManager,
+  EntitySchema as MikroEntity,
+  RequestContext,
+} from '@mikro-orm/postgresql'
 import * as mysqlCore from 'drizzle-orm/mysql-core'
 import { drizzle as drizzleMysql } from 'drizzle-orm/mysql2'
 import { drizzle } from 'drizzle-orm/node-postgres'
@@ -15,16 +19,19 @@ import { CamelCasePlugin, Kysely, PostgresDialect } from 'kysely'
 import { createPool } from 'mysql2/promise'
 import pg from 'pg'
 import postgres from 'postgres'
-import type { EntityManager } from 'typeorm'
-import { DataSource, EntitySchema } from 'typeorm'
+import { DataSource, type EntityManager, EntitySchema } from 'typeorm'
 import { afterAll, beforeEach, describe, expect, onTestFinished, test } from 'vitest'
-import type { TransactionGuard } from '../../src/fencing/index.ts'
-import { mysqlGuard, postgresGuard } from '../../src/fencing/index.ts'
+import { mysqlGuard, postgresGuard, type TransactionGuard } from '../../src/fencing/index.ts'
 import type { Prisma8Transaction } from '../../src/fencing/transaction/adapters/prisma8.ts'
 import { closeAfterTest } from '../harness/helpers/cleanup.ts'
-import type { PrismaClient } from './helpers/clients.ts'
-import { openMikroOrm, openPrisma, openPrisma8 } from './helpers/clients.ts'
-import { readDocumentedAdapter, removePrismaClients } from './helpers/clients.ts'
+import {
+  openMikroOrm,
+  openPrisma,
+  openPrisma8,
+  type PrismaClient,
+  readDocumentedAdapter,
+  removePrismaClients,
+} from './helpers/clients.ts'
 import { TestDatabase } from './helpers/database.ts'
 
 type Transact<Tx> = (fn: (tx: Tx) => Promise<unknown>) => Promise<unknown>

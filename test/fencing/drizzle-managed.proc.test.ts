@@ -1,16 +1,21 @@
 /** Attempts to write unfenced through Drizzle on postgres.js and on PGlite. */
+
 import { randomUUID } from 'node:crypto'
 import { setTimeout as sleep } from 'node:timers/promises'
 import { PGlite } from '@electric-sql/pglite'
 import type { ExtractTablesWithRelations } from 'drizzle-orm'
-import type { PgDatabase, PgQueryResultHKT, PgTransaction } from 'drizzle-orm/pg-core'
-import { pgTable, text } from 'drizzle-orm/pg-core'
+import {
+  type PgDatabase,
+  type PgQueryResultHKT,
+  pgTable,
+  type PgTransaction,
+  text,
+} from 'drizzle-orm/pg-core'
 import { drizzle as drizzlePglite } from 'drizzle-orm/pglite'
 import { drizzle } from 'drizzle-orm/postgres-js'
 import postgres from 'postgres'
 import { afterAll, beforeAll, beforeEach, describe, expect, test, vi } from 'vitest'
-import type { TransactionGuardOptions } from '../../src/fencing/index.ts'
-import { mysqlGuard, postgresGuard } from '../../src/fencing/index.ts'
+import { mysqlGuard, postgresGuard, type TransactionGuardOptions } from '../../src/fencing/index.ts'
 import { closeAfterTest } from '../harness/helpers/cleanup.ts'
 import { DatabaseServer, POSTGRES } from '../harness/servers/database.ts'
 

@@ -1,4 +1,5 @@
 /** The leases that have no condition. test/backends/etcd/condition.proc.test.ts has the others. */
+
 import { expect, test } from 'vitest'
 import { etcdConditions } from '../../src/fencing/index.ts'
 import { connect } from '../../src/index.ts'

@@ -1,14 +1,17 @@
 /** The guard on a real MariaDB, through `mysql2`. Skipped if the server is not installed. */
-import type { Pool, PoolConnection, RowDataPacket } from 'mysql2/promise'
-import { createPool } from 'mysql2/promise'
+
+import { createPool, type Pool, type PoolConnection, type RowDataPacket } from 'mysql2/promise'
 import { afterAll, beforeAll, describe, expect, onTestFinished, test } from 'vitest'
-import type { Holder } from '../../src/fencing/index.ts'
+import { type Holder, sqlGuard } from '../../src/fencing/index.ts'
 import type { SqlRows } from '../../src/fencing/sql.ts'
-import { sqlGuard } from '../../src/fencing/index.ts'
 import { readSection } from '../../tools/docs/pages.ts'
 import { DatabaseServer, MARIADB } from '../harness/servers/database.ts'
-import type { Register, AccessResult } from './helpers/guard-suite.ts'
-import { testGuard, testSeveralNames } from './helpers/guard-suite.ts'
+import {
+  type AccessResult,
+  type Register,
+  testGuard,
+  testSeveralNames,
+} from './helpers/guard-suite.ts'
 import { testPruning } from './helpers/pruning.ts'
 
 const guard = sqlGuard('mysql')

@@ -1,6 +1,6 @@
 /** Follows the advice of docs/fencing-operations.md for a holder that has an open cursor. */
-import type { Connection } from 'pg'
-import { Pool } from 'pg'
+
+import { type Connection, Pool } from 'pg'
 import { describe, expect, onTestFinished, test } from 'vitest'
 import { postgresGuard } from '../../src/fencing/index.ts'
 import { admin, serverUrl, useServer } from '../backends/postgres/helpers.ts'

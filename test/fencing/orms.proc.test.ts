@@ -2,6 +2,7 @@
  * The documented snippets for ORMs, on a real PostgreSQL: `connect` with the database object, and a
  * guard in a transaction.
  */
+
 import { execFileSync } from 'node:child_process'
 import { mkdirSync, symlinkSync, writeFileSync } from 'node:fs'
 import { join, resolve } from 'node:path'
@@ -11,11 +12,10 @@ import pg from 'pg'
 import { afterAll, beforeAll, expect, onTestFinished, test } from 'vitest'
 import { mysqlGuard, sqlGuard } from '../../src/fencing/index.ts'
 import { readCodeBlocks, readPage } from '../../tools/docs/pages.ts'
-import { DatabaseServer, POSTGRES, SECURED_MARIADB } from '../harness/servers/database.ts'
 import { closeAfterTest } from '../harness/helpers/cleanup.ts'
 import { IS_MATRIX } from '../harness/helpers/settings.ts'
-import type { PrismaProject } from './helpers/prisma.ts'
-import { createPrismaProject } from './helpers/prisma.ts'
+import { DatabaseServer, POSTGRES, SECURED_MARIADB } from '../harness/servers/database.ts'
+import { createPrismaProject, type PrismaProject } from './helpers/prisma.ts'
 
 interface Orm {
   /** The code that creates the database object, and the code that closes it. */

@@ -1,4 +1,5 @@
 /** What each SQL client's guard reports while its database is down. */
+
 import pg from 'pg'
 import { afterAll, describe, expect, test, vi } from 'vitest'
 import { postgresGuard } from '../../src/fencing/index.ts'
@@ -7,8 +8,7 @@ import { closeAfterTest } from '../harness/helpers/cleanup.ts'
 import { TcpProxy } from '../harness/proxies/tcp-proxy.ts'
 import { DatabaseServer, pgbouncer } from '../harness/servers/database.ts'
 import { freePort } from '../harness/servers/free-port.ts'
-import type { Client } from './helpers/clients.ts'
-import { CLIENTS, removePrismaClients } from './helpers/clients.ts'
+import { type Client, CLIENTS, removePrismaClients } from './helpers/clients.ts'
 import { TestDatabase } from './helpers/database.ts'
 
 afterAll(removePrismaClients)

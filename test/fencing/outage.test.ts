@@ -1,4 +1,5 @@
 /** Which errors of an SQL client a guard reports as an outage. The shapes are those of real clients. */
+
 import { describe, expect, test } from 'vitest'
 import { postgresGuard } from '../../src/fencing/index.ts'
 import { httpStatus } from '../../src/index.ts'

@@ -2,14 +2,14 @@
  * What the caller of `run` is told, and what is written, for each moment at which the lease can be
  * lost. The lock is on Redis, and the data is in PostgreSQL.
  */
+
 import { Redis } from 'ioredis'
 import pg from 'pg'
 import { afterAll, beforeAll, describe, expect, onTestFinished, test, vi } from 'vitest'
-import { RedisServer } from '../harness/servers/redis.ts'
 import { postgresGuard } from '../../src/fencing/index.ts'
-import type { Lease, LeaseLostError } from '../../src/index.ts'
-import { connect, httpStatus } from '../../src/index.ts'
+import { connect, httpStatus, type Lease, type LeaseLostError } from '../../src/index.ts'
 import { closeAfterTest } from '../harness/helpers/cleanup.ts'
+import { RedisServer } from '../harness/servers/redis.ts'
 import { TestDatabase } from './helpers/database.ts'
 
 /** What happens at each moment of one transaction. */

@@ -1,10 +1,10 @@
 /** The guard refuses postgres.js 3, and accepts version 4, under Drizzle and through an adapter. */
+
 import { drizzle } from 'drizzle-orm/postgres-js'
 import postgres from 'postgres'
 import postgres3 from 'postgres3'
 import { afterAll, beforeAll, describe, expect, test, vi } from 'vitest'
-import type { TransactionGuard } from '../../src/fencing/index.ts'
-import { postgresGuard } from '../../src/fencing/index.ts'
+import { postgresGuard, type TransactionGuard } from '../../src/fencing/index.ts'
 import { closeAfterTest } from '../harness/helpers/cleanup.ts'
 import { collectWarnings } from '../harness/helpers/world.ts'
 import { DatabaseServer, POSTGRES } from '../harness/servers/database.ts'

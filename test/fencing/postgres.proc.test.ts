@@ -1,14 +1,18 @@
 /** The guard on a real PostgreSQL, through `pg`. Skipped if the server is not installed. */
+
 import pg from 'pg'
 import { afterAll, beforeAll, describe, expect, test } from 'vitest'
-import type { Holder } from '../../src/fencing/index.ts'
-import { connect } from '../harness/connect.ts'
+import { type Holder, sqlGuard } from '../../src/fencing/index.ts'
 import type { SqlRows } from '../../src/fencing/sql.ts'
-import { sqlGuard } from '../../src/fencing/index.ts'
-import { DatabaseServer, POSTGRES } from '../harness/servers/database.ts'
+import { connect } from '../harness/connect.ts'
 import { closeAfterTest } from '../harness/helpers/cleanup.ts'
-import type { Register, AccessResult } from './helpers/guard-suite.ts'
-import { testGuard, testSeveralNames } from './helpers/guard-suite.ts'
+import { DatabaseServer, POSTGRES } from '../harness/servers/database.ts'
+import {
+  type AccessResult,
+  type Register,
+  testGuard,
+  testSeveralNames,
+} from './helpers/guard-suite.ts'
 import { readPruneStatement, testPruning } from './helpers/pruning.ts'
 
 const guard = sqlGuard('postgres')

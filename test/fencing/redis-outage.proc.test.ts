@@ -1,4 +1,5 @@
 /** What `redisGuard` reports while its server is down. */
+
 import type { EventEmitter } from 'node:events'
 import { Redis } from 'ioredis'
 import { Redis as Redis5 } from 'ioredis5'

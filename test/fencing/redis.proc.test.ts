@@ -1,4 +1,5 @@
 /** The guard on real servers, through each client. */
+
 import { Cluster, Redis } from 'ioredis'
 import { Redis as Redis5 } from 'ioredis5'
 import { createClient, createCluster } from 'redis'

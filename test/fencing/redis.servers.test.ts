@@ -1,4 +1,5 @@
 /** The guard on a single Redis server. redis.proc.test.ts has the other clients, and a cluster. */
+
 import { Redis } from 'ioredis'
 import { afterEach, describe, expect, onTestFinished, test } from 'vitest'
 import { redisGuard } from '../../src/fencing/index.ts'

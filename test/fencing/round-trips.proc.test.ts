@@ -1,11 +1,10 @@
 /** How many sequential round trips a guarded transaction takes, with each client. */
+
 import { afterAll, describe, expect, onTestFinished, test, vi } from 'vitest'
-import type { MultiLease } from '../../src/index.ts'
-import { connect } from '../../src/index.ts'
+import { connect, type MultiLease } from '../../src/index.ts'
 import { closeAfterTest } from '../harness/helpers/cleanup.ts'
 import { RoundTripMeter } from '../harness/proxies/round-trip-meter.ts'
-import type { Dialect, Execute } from './helpers/clients.ts'
-import { CLIENTS, removePrismaClients } from './helpers/clients.ts'
+import { CLIENTS, type Dialect, type Execute, removePrismaClients } from './helpers/clients.ts'
 import { TestDatabase } from './helpers/database.ts'
 
 /** For one UPDATE, which takes three round trips in a transaction without a guard. */

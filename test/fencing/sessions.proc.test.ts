@@ -1,6 +1,6 @@
 /** Guarded transactions on a pool whose sessions have unusual settings, or an unusual past. */
-import { createPool } from 'mysql2/promise'
-import type { Pool, PoolConnection } from 'mysql2/promise'
+
+import { createPool, type Pool, type PoolConnection } from 'mysql2/promise'
 import pg from 'pg'
 import { describe, expect, onTestFinished, test } from 'vitest'
 import { mysqlGuard, postgresGuard, sqlGuard } from '../../src/fencing/index.ts'

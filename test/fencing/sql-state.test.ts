@@ -1,4 +1,5 @@
 /** The shapes of these errors are those of real clients. outage.test.ts tests `isOutage`. */
+
 import { expect, test } from 'vitest'
 import * as sqlState from '../../src/fencing/transaction/sql-state.ts'
 

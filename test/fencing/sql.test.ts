@@ -1,14 +1,11 @@
 import { DatabaseSync } from 'node:sqlite'
 import { describe, expect, test } from 'vitest'
-import type { Holder } from '../../src/fencing/index.ts'
-import { sqlGuard } from '../../src/fencing/index.ts'
-import type { Locks } from '../../src/index.ts'
-import { connect } from '../../src/index.ts'
+import { type Holder, sqlGuard } from '../../src/fencing/index.ts'
+import { connect, type Locks } from '../../src/index.ts'
 import { closeAfterTest } from '../harness/helpers/cleanup.ts'
-import type { Register } from './helpers/guard-suite.ts'
-import { testGuard, testSeveralNames } from './helpers/guard-suite.ts'
-import { testPruning } from './helpers/pruning.ts'
 import { DAILY } from '../harness/helpers/jobs.ts'
+import { type Register, testGuard, testSeveralNames } from './helpers/guard-suite.ts'
+import { testPruning } from './helpers/pruning.ts'
 
 const guard = sqlGuard('sqlite')
 

@@ -2,6 +2,7 @@
  * What is special to each client of `postgresGuard` and `mysqlGuard`: its types, its own API, and
  * its ways around the guard. promises.proc.test.ts has what all of them share.
  */
+
 import { once } from 'node:events'
 import type { AddressInfo } from 'node:net'
 import { setTimeout as sleep } from 'node:timers/promises'
@@ -14,25 +15,50 @@ import { integer, pgTable } from 'drizzle-orm/pg-core'
 import express from 'express'
 import createKnex from 'knex'
 import type { Knex } from 'knex'
-import type { Transaction } from 'kysely'
-import { CamelCasePlugin, CompiledQuery, Kysely, MysqlDialect, PostgresDialect } from 'kysely'
+import {
+  CamelCasePlugin,
+  CompiledQuery,
+  Kysely,
+  MysqlDialect,
+  PostgresDialect,
+  type Transaction,
+} from 'kysely'
 import mysql from 'mysql2'
-import type { PoolConnection, RowDataPacket } from 'mysql2/promise'
-import { createPool } from 'mysql2/promise'
+import { createPool, type PoolConnection, type RowDataPacket } from 'mysql2/promise'
 import pg from 'pg'
-import type { EntityManager, EntitySubscriberInterface } from 'typeorm'
-import { DataSource, EntitySchema } from 'typeorm'
-import { afterAll, beforeAll, beforeEach, describe, expect, expectTypeOf } from 'vitest'
-import { onTestFinished, test, vi } from 'vitest'
-import { TcpProxy } from '../harness/proxies/tcp-proxy.ts'
-import type { Holder, TransactionGuard } from '../../src/fencing/index.ts'
-import { mysqlGuard, postgresGuard } from '../../src/fencing/index.ts'
-import type { Locks } from '../../src/index.ts'
-import { connect, httpStatus } from '../../src/index.ts'
+import {
+  DataSource,
+  type EntityManager,
+  EntitySchema,
+  type EntitySubscriberInterface,
+} from 'typeorm'
+import {
+  afterAll,
+  beforeAll,
+  beforeEach,
+  describe,
+  expect,
+  expectTypeOf,
+  onTestFinished,
+  test,
+  vi,
+} from 'vitest'
+import {
+  type Holder,
+  mysqlGuard,
+  postgresGuard,
+  type TransactionGuard,
+} from '../../src/fencing/index.ts'
+import { connect, httpStatus, type Locks } from '../../src/index.ts'
 import { closeAfterTest } from '../harness/helpers/cleanup.ts'
-import type { PrismaClient } from './helpers/clients.ts'
-import { openMikroOrm, readDocumentedAdapter } from './helpers/clients.ts'
-import { openPrisma, removePrismaClients } from './helpers/clients.ts'
+import { TcpProxy } from '../harness/proxies/tcp-proxy.ts'
+import {
+  openMikroOrm,
+  openPrisma,
+  type PrismaClient,
+  readDocumentedAdapter,
+  removePrismaClients,
+} from './helpers/clients.ts'
 import { TestDatabase } from './helpers/database.ts'
 import { testSeveralNames } from './helpers/guard-suite.ts'
 

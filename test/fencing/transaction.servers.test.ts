@@ -1,11 +1,18 @@
 /** Guarded transactions on PostgreSQL, with the clients that `npm test` installs. */
+
 import { AsyncLocalStorage } from 'node:async_hooks'
 import type * as KyselyModule from 'kysely'
 import pg from 'pg'
 import postgres from 'postgres'
 import { beforeEach, describe, expect, onTestFinished, test, vi } from 'vitest'
-import type { Holder, PostgresFencingOptions, SqlAdapter } from '../../src/fencing/index.ts'
-import { mysqlGuard, postgresGuard, sqlGuard } from '../../src/fencing/index.ts'
+import {
+  type Holder,
+  mysqlGuard,
+  type PostgresFencingOptions,
+  postgresGuard,
+  type SqlAdapter,
+  sqlGuard,
+} from '../../src/fencing/index.ts'
 import { connect } from '../../src/index.ts'
 import { closeAfterTest } from '../harness/helpers/cleanup.ts'
 import { startOrSkipFile } from '../harness/helpers/installed-server.ts'

@@ -1,4 +1,5 @@
 /** Earlier versions of the source, from git. The upgrade tests and the benchmarks run them. */
+
 import { execFileSync } from 'node:child_process'
 import { fileURLToPath } from 'node:url'
 

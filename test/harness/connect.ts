@@ -1,7 +1,8 @@
 /** `connect` with access to the internal timeouts, which tests raise for busy machines. */
-import type { Target } from '../../src/index.ts'
+
 import type { ConnectOptions, InternalLimits } from '../../src/connect/config.ts'
 import { connectWithTimeouts } from '../../src/connect/connect.ts'
+import type { Target } from '../../src/index.ts'
 import type { Locks } from '../../src/locks.ts'
 
 export type TestOptions = ConnectOptions & InternalLimits

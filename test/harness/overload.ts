@@ -1,13 +1,16 @@
 /** Offers one name more calls than it can serve, from several replicas, in simulated time. */
+
 import { memoryBackend } from '../../src/backends/memory/index.ts'
 import type { Backend, Command } from '../../src/contract.ts'
 import type { AcquireOptions } from '../../src/core/request/options.ts'
-import type { Locks } from '../../src/locks.ts'
-import type { SimulatedRuntime, SimulatedTime } from '../../src/testing/simulated.ts'
-import { simulatedTime } from '../../src/testing/simulated.ts'
 import { getErrorCode } from '../../src/errors/error-info.ts'
-import type { TestOptions } from './connect.ts'
-import { connect } from './connect.ts'
+import type { Locks } from '../../src/locks.ts'
+import {
+  type SimulatedRuntime,
+  type SimulatedTime,
+  simulatedTime,
+} from '../../src/testing/simulated.ts'
+import { connect, type TestOptions } from './connect.ts'
 
 export const WAIT_MS = 2000
 const ONE_WAY_MS = 2.5

@@ -1,9 +1,14 @@
 /** Replicas of one started job, in simulated time. */
+
 import type { RequestRef } from '../../src/contract.ts'
 import type { JobContext, JobOptions, JobStartOptions } from '../../src/index.ts'
 import { executeSingle } from '../harness/helpers/commands.ts'
-import type { Process, ProcessOptions } from '../harness/helpers/world.ts'
-import { collectWarnings, createWorld } from '../harness/helpers/world.ts'
+import {
+  collectWarnings,
+  createWorld,
+  type Process,
+  type ProcessOptions,
+} from '../harness/helpers/world.ts'
 import type { FaultPlan } from '../harness/proxies/faulty-backend.ts'
 import { DAY, EPOCH } from './helpers.ts'
 

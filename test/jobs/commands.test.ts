@@ -1,10 +1,11 @@
 /** Which commands a job sends, and what it still notices with so few of them. */
+
 import { expect, test } from 'vitest'
+import { getQueueName } from '../../src/command.ts'
 import type { Backend } from '../../src/contract.ts'
 import { connect } from '../../src/index.ts'
 import { memoryBackend } from '../../src/testing/index.ts'
 import { simulatedTime } from '../../src/testing/simulated.ts'
-import { getQueueName } from '../../src/command.ts'
 import { createFaultyBackend } from '../harness/proxies/faulty-backend.ts'
 import { createCluster } from './cluster.ts'
 import { HOUR, sleep } from './helpers.ts'

@@ -1,7 +1,7 @@
 /** `jobConcurrency` limits the jobs that one client runs at once. */
+
 import { expect, test } from 'vitest'
-import type { Process } from '../harness/helpers/world.ts'
-import { trackOutcome } from '../harness/helpers/world.ts'
+import { type Process, trackOutcome } from '../harness/helpers/world.ts'
 import { createCluster, fail } from './cluster.ts'
 import { MINUTE, sleep, untilAborted } from './helpers.ts'
 

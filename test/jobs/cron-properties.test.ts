@@ -1,7 +1,6 @@
 import * as fc from 'fast-check'
 import { expect, test } from 'vitest'
-import type { Calendar } from '../../src/jobs/cron.ts'
-import { createCalendar, resolveSchedule } from '../../src/jobs/cron.ts'
+import { type Calendar, createCalendar, resolveSchedule } from '../../src/jobs/cron.ts'
 import { RUN_MULTIPLIER } from '../harness/helpers/settings.ts'
 
 const parse = (cron: string, timeZone?: string): Calendar =>

@@ -1,4 +1,5 @@
 /** Helpers for the tests of jobs, in simulated time. */
+
 import { subscribe, unsubscribe } from 'node:diagnostics_channel'
 import { onTestFinished } from 'vitest'
 import type { Backend } from '../../src/contract.ts'

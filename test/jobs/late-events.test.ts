@@ -1,4 +1,5 @@
 /** Requests, shutdowns and deadlines between the return of a job's function and its record. */
+
 import { expect, test } from 'vitest'
 import type { LeaseHandle } from '../../src/core/lease/lease.ts'
 import type { JobContext } from '../../src/index.ts'

@@ -1,8 +1,9 @@
 /** The removal of an obsolete record can be lost, so a job must not depend on it. */
+
 import * as fc from 'fast-check'
 import { expect, test } from 'vitest'
-import { createWorld } from '../harness/helpers/world.ts'
 import { bindCommands, interceptCommands } from '../harness/helpers/commands.ts'
+import { createWorld } from '../harness/helpers/world.ts'
 import { fail } from './cluster.ts'
 import { HOUR, MINUTE } from './helpers.ts'
 

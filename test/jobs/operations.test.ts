@@ -1,4 +1,5 @@
 /** Pausing, resuming and triggering a job, and what its status says about the next step. */
+
 import { setTimeout as realSleep } from 'node:timers/promises'
 import { assert, describe, expect, test } from 'vitest'
 import type { Backend, BackendEvent } from '../../src/contract.ts'

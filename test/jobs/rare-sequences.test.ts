@@ -1,4 +1,5 @@
 /** Sequences of removals and changes of zone in which the simulation has found a bug. */
+
 import { expect, test } from 'vitest'
 import { createCluster, kill } from './cluster.ts'
 

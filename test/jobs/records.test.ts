@@ -1,10 +1,10 @@
 /** Writes can be delayed and repeated, so a job's log must mean the same in every order. */
+
 import * as fc from 'fast-check'
 import { expect, test } from 'vitest'
-import type { AttemptRecord, JobRecord } from '../../src/jobs/records.ts'
-import { parseRecords } from '../../src/jobs/records.ts'
-import { selectObsolete, summarize } from '../../src/jobs/history.ts'
 import { createCachedCalendar } from '../../src/jobs/cron.ts'
+import { selectObsolete, summarize } from '../../src/jobs/history.ts'
+import { type AttemptRecord, type JobRecord, parseRecords } from '../../src/jobs/records.ts'
 
 const SCHEDULE = { cron: '@hourly', timeZone: 'UTC' }
 const SCHEDULED_AT = Date.UTC(2026, 0, 1)

@@ -1,4 +1,5 @@
 /** A replica that has a job started never begins an occurrence from before its removal. */
+
 import { expect, test } from 'vitest'
 import { createCluster, fail } from './cluster.ts'
 import { HOUR, sleep, withoutServerClock } from './helpers.ts'

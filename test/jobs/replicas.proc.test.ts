@@ -1,15 +1,14 @@
 /** An operator and three replicas of a job, each in its own process, on Redis and etcd. */
+
 import { spawn } from 'node:child_process'
 import { once } from 'node:events'
 import { resolve } from 'node:path'
 import { pathToFileURL } from 'node:url'
 import { afterAll, beforeAll, describe, expect, onTestFinished, test } from 'vitest'
-import type { ConnectOptions, Locks } from '../../src/index.ts'
-import { connect } from '../../src/index.ts'
-import { CliSandbox } from '../harness/helpers/cli.ts'
-import type { BackendServer } from '../harness/helpers/backend-servers.ts'
-import { BACKEND_SERVERS } from '../harness/helpers/backend-servers.ts'
+import { connect, type ConnectOptions, type Locks } from '../../src/index.ts'
+import { BACKEND_SERVERS, type BackendServer } from '../harness/helpers/backend-servers.ts'
 import { closeAfterTest } from '../harness/helpers/cleanup.ts'
+import { CliSandbox } from '../harness/helpers/cli.ts'
 import { DAILY } from '../harness/helpers/jobs.ts'
 
 const LIBRARY = JSON.stringify(pathToFileURL(resolve('dist/index.js')).href)

@@ -1,4 +1,5 @@
 /** What a triggered attempt is told, and the trigger of a chosen occurrence. */
+
 import { expect, test } from 'vitest'
 import type { JobContext } from '../../src/index.ts'
 import { createCluster, fail, kill } from './cluster.ts'

@@ -1,4 +1,5 @@
 /** A started job whose server restarts without its data. Each backend gives another sign of that. */
+
 import { mkdtempSync, rmSync } from 'node:fs'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'

@@ -1,18 +1,18 @@
 /** `Job.run`, and what each kind of outcome leaves on the server. */
+
 import { expect, test } from 'vitest'
 import { LOCAL_POLICY } from '../../src/backends/file/policy.ts'
 import { memoryBackend } from '../../src/backends/memory/index.ts'
 import type { LeaseHandle } from '../../src/core/lease/lease.ts'
-import type { JobContext, JobOptions, JobResult, JobRunOptions, Locks } from '../../src/index.ts'
 import { BackendError } from '../../src/errors/errors.ts'
+import type { JobContext, JobOptions, JobResult, JobRunOptions, Locks } from '../../src/index.ts'
 import { JobCoordinator } from '../../src/jobs/coordinator.ts'
 import { getDependencies } from '../../src/locks.ts'
 import { simulatedTime } from '../../src/testing/simulated.ts'
-import { trackOutcome, collectWarnings, createWorld } from '../harness/helpers/world.ts'
-import { executeSingle } from '../harness/helpers/commands.ts'
-import type { FaultPlan } from '../harness/proxies/faulty-backend.ts'
-import { createFaultyBackend } from '../harness/proxies/faulty-backend.ts'
 import { connect } from '../harness/connect.ts'
+import { executeSingle } from '../harness/helpers/commands.ts'
+import { trackOutcome, collectWarnings, createWorld } from '../harness/helpers/world.ts'
+import { createFaultyBackend, type FaultPlan } from '../harness/proxies/faulty-backend.ts'
 import {
   collectJobEvents,
   DAY,

@@ -1,12 +1,13 @@
 /** Signals and fake timers that coincide with the end of a job's function or command. */
+
 import { spawn } from 'node:child_process'
 import { once } from 'node:events'
 import { mock } from 'node:test'
 import { pathToFileURL } from 'node:url'
 import { expect, onTestFinished, test, vi } from 'vitest'
 import { connect } from '../../src/index.ts'
-import { BIN } from '../harness/helpers/cli.ts'
 import { closeAfterTest } from '../harness/helpers/cleanup.ts'
+import { BIN } from '../harness/helpers/cli.ts'
 import { DAILY } from '../harness/helpers/jobs.ts'
 import { createTempDirectory } from '../harness/helpers/workers.ts'
 

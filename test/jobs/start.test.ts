@@ -1,11 +1,11 @@
 /** `Job.start` and `Job.stop`, and what operators see of a started job. */
+
 import { expect, test, vi } from 'vitest'
 import { BackendError } from '../../src/errors/errors.ts'
-import { trackOutcome } from '../harness/helpers/world.ts'
 import { listAllQueues } from '../harness/helpers/commands.ts'
+import { trackOutcome } from '../harness/helpers/world.ts'
 import { createFaultyBackend } from '../harness/proxies/faulty-backend.ts'
-import type { ReplicaOptions } from './cluster.ts'
-import { createCluster, fail, kill } from './cluster.ts'
+import { createCluster, fail, kill, type ReplicaOptions } from './cluster.ts'
 import {
   collectJobEvents,
   DAY,

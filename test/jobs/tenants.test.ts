@@ -1,4 +1,5 @@
 /** Runs the manual's recipe for a changing set of jobs, on three replicas. */
+
 import { stripTypeScriptTypes } from 'node:module'
 import { runInThisContext } from 'node:vm'
 import { expect, test } from 'vitest'

@@ -1,11 +1,11 @@
 /** How often an externally triggered job runs under realistic schedules, clocks and failures, in simulated time. */
+
 import { expect, test } from 'vitest'
 import { memoryBackend } from '../../src/backends/memory/index.ts'
 import type { Job, JobOptions, JobRunOptions } from '../../src/index.ts'
-import type { SimulatedRuntime } from '../../src/testing/simulated.ts'
-import { simulatedTime } from '../../src/testing/simulated.ts'
-import { collectWarnings } from '../harness/helpers/world.ts'
+import { type SimulatedRuntime, simulatedTime } from '../../src/testing/simulated.ts'
 import { connect } from '../harness/connect.ts'
+import { collectWarnings } from '../harness/helpers/world.ts'
 import { DAY, EPOCH, HOUR, MINUTE, sleep } from './helpers.ts'
 
 interface Call {

@@ -2,15 +2,15 @@
  * Runs a started job on three replicas for the year 2026, with crashes, pauses, outages, deploys,
  * downtime and wrong clocks, while an operator pauses and triggers it. Compares its runs with a calendar that is written by hand.
  */
+
 import { expect, test } from 'vitest'
 import { memoryBackend } from '../../src/backends/memory/index.ts'
 import type { JobContext, Locks } from '../../src/index.ts'
-import type { SimulatedRuntime } from '../../src/testing/simulated.ts'
-import { SimulatedTime } from '../../src/testing/simulated.ts'
+import { type SimulatedRuntime, SimulatedTime } from '../../src/testing/simulated.ts'
 import { connect } from '../harness/connect.ts'
-import { createFaultyBackend } from '../harness/proxies/faulty-backend.ts'
 import { createBackendView } from '../harness/helpers/backend-view.ts'
 import { SEED } from '../harness/helpers/settings.ts'
+import { createFaultyBackend } from '../harness/proxies/faulty-backend.ts'
 import { DAY, EPOCH, hang, HOUR, MINUTE, sleep, untilAborted } from './helpers.ts'
 
 const ATTEMPTS = 3

@@ -1,4 +1,5 @@
 /** With the same `cron`, the run for 02:30 on the 5th is one occurrence in any time zone. */
+
 import * as fc from 'fast-check'
 import { expect, test } from 'vitest'
 import type { JobContext } from '../../src/index.ts'

@@ -4,11 +4,10 @@ import { pino } from 'pino'
 import { expect, onTestFinished, test, vi } from 'vitest'
 import winston from 'winston'
 import { BackendError } from '../../src/errors/errors.ts'
-import type { Logger } from '../../src/index.ts'
-import { connect } from '../../src/index.ts'
+import { connect, type Logger } from '../../src/index.ts'
 import { Log, describeFailure } from '../../src/log/log.ts'
-import { collectWarnings, createWorld } from '../harness/helpers/world.ts'
 import { realRuntime } from '../../src/runtime/runtime.ts'
+import { collectWarnings, createWorld } from '../harness/helpers/world.ts'
 
 function createSink(): { readonly stream: Writable; readonly lines: string[] } {
   const lines: string[] = []

@@ -1,9 +1,9 @@
 /** Which errors of the server a campaign outlasts. */
+
 import { describe, expect, test } from 'vitest'
-import type { BackendErrorCode } from '../../src/errors/errors.ts'
-import { BackendError } from '../../src/errors/errors.ts'
-import type { CallKind } from '../harness/proxies/faulty-backend.ts'
+import { BackendError, type BackendErrorCode } from '../../src/errors/errors.ts'
 import { collectWarnings, createWorld, trackOutcome } from '../harness/helpers/world.ts'
+import type { CallKind } from '../harness/proxies/faulty-backend.ts'
 
 const HOUR_MS = 3_600_000
 

@@ -1,10 +1,14 @@
 /** `election.campaign()`: callbacks, `isLeader`, and how a campaign ends. */
+
 import { expect, test, vi } from 'vitest'
-import type { CampaignOptions, Lease } from '../../src/index.ts'
 import { BackendError } from '../../src/errors/errors.ts'
-import { StaleFencingTokenError } from '../../src/index.ts'
-import type { Process } from '../harness/helpers/world.ts'
-import { trackOutcome, collectWarnings, createWorld } from '../harness/helpers/world.ts'
+import { type CampaignOptions, type Lease, StaleFencingTokenError } from '../../src/index.ts'
+import {
+  collectWarnings,
+  createWorld,
+  type Process,
+  trackOutcome,
+} from '../harness/helpers/world.ts'
 
 const sleep = ({ runtime }: Process, ms: number): Promise<void> =>
   new Promise((resolve) => runtime.after(ms, resolve))

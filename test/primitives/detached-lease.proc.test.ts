@@ -1,11 +1,12 @@
 /** Detached leases across real processes, on every backend. */
+
 import { expect, test } from 'vitest'
 import { eventually } from '../harness/clocks/host-clock.ts'
 import { connect } from '../harness/connect.ts'
 import { BACKEND_SERVERS } from '../harness/helpers/backend-servers.ts'
+import { TIMED_OUT } from '../harness/helpers/busy-errors.ts'
 import { closeAfterTest } from '../harness/helpers/cleanup.ts'
 import { startWorkers } from '../harness/helpers/workers.ts'
-import { TIMED_OUT } from '../harness/helpers/busy-errors.ts'
 
 test.for(BACKEND_SERVERS)(
   '%s: a detached lease outlives its killed owner, and one of the racing releases frees it',

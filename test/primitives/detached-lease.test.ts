@@ -3,23 +3,21 @@ import { inspect } from 'node:util'
 import { Registry } from 'prom-client'
 import { expect, expectTypeOf, onTestFinished, test } from 'vitest'
 import { LOCAL_POLICY } from '../../src/backends/file/policy.ts'
-import { instrument } from '../../src/telemetry/prometheus.ts'
 import type { Command } from '../../src/contract.ts'
 import { channels } from '../../src/core/lease/events.ts'
 import { bindSecret } from '../../src/core/request/owner-token.ts'
-import type { DetachedLease, HoldfastEvents, Lease } from '../../src/index.ts'
 import { BackendError } from '../../src/errors/errors.ts'
-import { connect } from '../../src/index.ts'
+import { connect, type DetachedLease, type HoldfastEvents, type Lease } from '../../src/index.ts'
 import { getDependencies } from '../../src/locks.ts'
+import { instrument } from '../../src/telemetry/prometheus.ts'
 import { executeSingle, interceptCommands } from '../harness/helpers/commands.ts'
-import type { FaultPlan } from '../harness/proxies/faulty-backend.ts'
-import { createFaultyBackend } from '../harness/proxies/faulty-backend.ts'
 import {
   collectEvents,
   trackOutcome,
   collectWarnings,
   createWorld,
 } from '../harness/helpers/world.ts'
+import { createFaultyBackend, type FaultPlan } from '../harness/proxies/faulty-backend.ts'
 
 const DETACHED_FOR_A_MINUTE = { detached: true, ttl: '1m' } as const
 

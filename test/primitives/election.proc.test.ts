@@ -2,19 +2,18 @@
  * Elections on real servers. Long timers are disabled, so only a notification can explain a
  * hand-over or an observed change: no client polls, and no lease expires.
  */
+
 import { existsSync, writeFileSync } from 'node:fs'
 import { resolve } from 'node:path'
 import { setTimeout as sleep } from 'node:timers/promises'
 import { pathToFileURL } from 'node:url'
 import { afterAll, beforeAll, describe, expect, onTestFinished, test } from 'vitest'
 import { connect } from '../../src/index.ts'
-import type { Runtime } from '../../src/testing/index.ts'
 import { realRuntime } from '../../src/runtime/runtime.ts'
-import type { CliProcess } from '../harness/helpers/cli.ts'
-import { CliSandbox, until } from '../harness/helpers/cli.ts'
-import type { BackendServer } from '../harness/helpers/backend-servers.ts'
-import { BACKEND_SERVERS } from '../harness/helpers/backend-servers.ts'
+import type { Runtime } from '../../src/testing/index.ts'
+import { BACKEND_SERVERS, type BackendServer } from '../harness/helpers/backend-servers.ts'
 import { closeAfterTest } from '../harness/helpers/cleanup.ts'
+import { type CliProcess, CliSandbox, until } from '../harness/helpers/cli.ts'
 
 /** Every polling interval is longer than this. */
 const LONGEST_TIMER_MS = 250

@@ -1,12 +1,10 @@
 import { expect, test } from 'vitest'
 import { capRetryAfterForPolling } from '../../src/backend-kit/reply-decoder.ts'
 import type { Backend } from '../../src/contract.ts'
-import type { Lease } from '../../src/index.ts'
-import { HoldfastError, LeaseLostError } from '../../src/index.ts'
-import { interceptCommands } from '../harness/helpers/commands.ts'
-import type { World } from '../harness/helpers/world.ts'
-import { trackOutcome, collectWarnings, createWorld } from '../harness/helpers/world.ts'
+import { HoldfastError, type Lease, LeaseLostError } from '../../src/index.ts'
 import { TIMED_OUT } from '../harness/helpers/busy-errors.ts'
+import { interceptCommands } from '../harness/helpers/commands.ts'
+import { collectWarnings, createWorld, trackOutcome, type World } from '../harness/helpers/world.ts'
 
 test('the first candidate leads, and the next one when it resigns', async () => {
   const { time, locks, peer } = createWorld()

@@ -1,4 +1,5 @@
 /** A function that throws must stop the work that it has started, before the next holder starts. */
+
 import { describe, expect, test } from 'vitest'
 import type { BaseLease, Locks } from '../../src/index.ts'
 import {

@@ -1,4 +1,5 @@
 /** An election whose leaders keep throwing must not look free or healthy to an operator. */
+
 import { expect, test } from 'vitest'
 import { assessLocks } from '../../src/admin/status.ts'
 import { formatLockTable } from '../../src/cli/commands/ls.ts'

@@ -1,10 +1,10 @@
 /** Work that continues after its lease was lost gets LEASE_LOST from every use of the lock. */
-import { inspect } from 'node:util'
+
 import { AsyncLocalStorage } from 'node:async_hooks'
+import { inspect } from 'node:util'
 import { expect, test } from 'vitest'
 import type { Locks } from '../../src/index.ts'
-import type { Process } from '../harness/helpers/world.ts'
-import { trackOutcome, createWorld } from '../harness/helpers/world.ts'
+import { createWorld, type Process, trackOutcome } from '../harness/helpers/world.ts'
 
 const LOST = { code: 'LEASE_LOST', reason: 'force-released' }
 

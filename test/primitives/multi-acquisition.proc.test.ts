@@ -1,6 +1,5 @@
 import { afterAll, expect, onTestFinished, test } from 'vitest'
-import type { Locks } from '../../src/index.ts'
-import { connect } from '../../src/index.ts'
+import { connect, type Locks } from '../../src/index.ts'
 import { RedisServer } from '../harness/servers/redis.ts'
 
 const server = await RedisServer.start()

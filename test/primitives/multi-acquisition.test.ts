@@ -1,14 +1,14 @@
 import { expect, test } from 'vitest'
 import { BackendError } from '../../src/errors/errors.ts'
-import type { FaultPlan } from '../harness/proxies/faulty-backend.ts'
-import type { World } from '../harness/helpers/world.ts'
+import { REFUSED, TIMED_OUT } from '../harness/helpers/busy-errors.ts'
 import {
   collectEvents,
-  trackOutcome,
   collectWarnings,
   createWorld,
+  trackOutcome,
+  type World,
 } from '../harness/helpers/world.ts'
-import { REFUSED, TIMED_OUT } from '../harness/helpers/busy-errors.ts'
+import type { FaultPlan } from '../harness/proxies/faulty-backend.ts'
 
 const ROUND_TRIP_MS = 30
 const LATENCY = { requestMs: ROUND_TRIP_MS / 2, replyMs: ROUND_TRIP_MS / 2 }

@@ -1,9 +1,9 @@
 import { describe, expect, onTestFinished, test, vi } from 'vitest'
 import { BackendError } from '../../src/errors/errors.ts'
-import { collectWarnings, trackOutcome, createWorld } from '../harness/helpers/world.ts'
 import { subscribe } from '../../src/telemetry/subscribe.ts'
 import { TIMED_OUT } from '../harness/helpers/busy-errors.ts'
 import { interceptCommands } from '../harness/helpers/commands.ts'
+import { collectWarnings, trackOutcome, createWorld } from '../harness/helpers/world.ts'
 
 test('several names are held together, in the order of their names', async () => {
   const { locks, isFree } = createWorld()

@@ -1,10 +1,11 @@
 /** Code under a lock that acquires another lock, or the same one. */
+
 import { EventEmitter } from 'node:events'
 import { expect, test, vi } from 'vitest'
 import { memoryBackend } from '../../src/backends/memory/index.ts'
 import { connect } from '../../src/index.ts'
-import { collectWarnings, createWorld } from '../harness/helpers/world.ts'
 import { REFUSED, TIMED_OUT } from '../harness/helpers/busy-errors.ts'
+import { collectWarnings, createWorld } from '../harness/helpers/world.ts'
 
 test('code that waits for itself gets a warning that shows the call', async () => {
   const emitWarning = vi.spyOn(process, 'emitWarning').mockImplementation(() => {})

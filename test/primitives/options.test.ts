@@ -5,6 +5,7 @@
  * A caller acquires a lock with two options, and another process waits for the whole lock. The
  * model says what the code learns and when, and at which time the other process gets the lock.
  */
+
 import { expect, test } from 'vitest'
 import type { AcquireOptions, BaseLease, Lockable, Locks } from '../../src/index.ts'
 import { createWorld } from '../harness/helpers/world.ts'

@@ -1,9 +1,9 @@
 import { EventEmitter, once } from 'node:events'
 import { runInNewContext } from 'node:vm'
 import { expect, test } from 'vitest'
-import type { FaultPlan } from '../harness/proxies/faulty-backend.ts'
-import { trackOutcome, createWorld, collectWarnings } from '../harness/helpers/world.ts'
 import { REFUSED, TIMED_OUT } from '../harness/helpers/busy-errors.ts'
+import { trackOutcome, createWorld, collectWarnings } from '../harness/helpers/world.ts'
+import type { FaultPlan } from '../harness/proxies/faulty-backend.ts'
 
 const dropRenewals: FaultPlan = (op) => (op === 'renew' ? { lose: 'request' } : undefined)
 

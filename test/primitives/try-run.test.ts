@@ -1,6 +1,6 @@
 import { describe, expect, expectTypeOf, test, vi } from 'vitest'
-import type { AcquireOptions, BaseLease, Locks, TryRunResult } from '../../src/index.ts'
 import { BackendError } from '../../src/errors/errors.ts'
+import type { AcquireOptions, BaseLease, Locks, TryRunResult } from '../../src/index.ts'
 import {
   collectEvents,
   collectWarnings,

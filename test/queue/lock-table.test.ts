@@ -1,11 +1,19 @@
 import * as fc from 'fast-check'
 import { expect, test } from 'vitest'
-import type { LockRequest, RequestRef, WaitingResult } from '../../src/contract.ts'
-import { TOMBSTONE_TTL_MS } from '../../src/contract.ts'
-import type { ClockReading, QueueEntry, TableState } from '../../src/queue/lock-table.ts'
-import { LockTable } from '../../src/queue/lock-table.ts'
-import { Model } from './model.ts'
+import {
+  type LockRequest,
+  type RequestRef,
+  TOMBSTONE_TTL_MS,
+  type WaitingResult,
+} from '../../src/contract.ts'
+import {
+  type ClockReading,
+  LockTable,
+  type QueueEntry,
+  type TableState,
+} from '../../src/queue/lock-table.ts'
 import { createRequest } from '../harness/helpers/commands.ts'
+import { Model } from './model.ts'
 
 const clockAt = (monotonicMs: number, wallMs = 1_000_000 + monotonicMs): ClockReading => ({
   monotonicMs,

@@ -4,16 +4,18 @@
  * `src/queue/lock-table.ts` must return the same results. With a bug enabled, the
  * model is one of the faulty backends that the conformance suite must detect.
  */
-import type {
-  RequestRef,
-  LockRequest,
-  RequestSnapshot,
-  NotFoundResult,
-  QueueSnapshot,
-  RenewResult,
-  AcquireResult,
+
+import {
+  type AcquireResult,
+  CLAIM_LEASE_FACTOR,
+  type LockRequest,
+  type NotFoundResult,
+  type QueueSnapshot,
+  type RenewResult,
+  type RequestRef,
+  type RequestSnapshot,
+  TOMBSTONE_TTL_MS,
 } from '../../src/contract.ts'
-import { CLAIM_LEASE_FACTOR, TOMBSTONE_TTL_MS } from '../../src/contract.ts'
 import type { ClockReading } from '../../src/queue/lock-table.ts'
 
 export interface Row extends LockRequest {

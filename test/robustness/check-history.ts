@@ -10,22 +10,25 @@
  * is paused, so that leases expire. Violations are then injected into the history. The exit code
  * is 0 if both checkers find all of those, and no others.
  */
-import type { Locks } from '../../src/index.ts'
-import { connect } from '../../src/index.ts'
-import { parseScriptArgs } from '../harness/processes/parse-script-args.ts'
-import { BACKENDS, isMissing } from './environments/index.ts'
+
+import { connect, type Locks } from '../../src/index.ts'
+import { hostNow, sleep } from '../harness/clocks/host-clock.ts'
 import { exclusion } from '../harness/history/checkers/exclusion.ts'
 import { fencingTokenOrder } from '../harness/history/checkers/fencing-token-order.ts'
-import type { History } from '../harness/history/history.ts'
-import { MemoryRecorder, buildHistory } from '../harness/history/history.ts'
-import { checkWithPorcupine } from './operations.ts'
-import { hostNow, sleep } from '../harness/clocks/host-clock.ts'
+import { buildHistory, type History, MemoryRecorder } from '../harness/history/history.ts'
+import { parseScriptArgs } from '../harness/processes/parse-script-args.ts'
 import { pick, createRandom } from '../harness/random.ts'
-import type { Deployment } from './fault-injection/run-test.ts'
-import type { RegisterReply } from './fault-injection/register-client.ts'
+import { BACKENDS, isMissing } from './environments/index.ts'
 import { LeaseRecorder } from './fault-injection/lease-recorder.ts'
-import type { WorkloadContext } from './fault-injection/workloads.ts'
-import { WORKLOADS, takeOver, runIteration } from './fault-injection/workloads.ts'
+import type { RegisterReply } from './fault-injection/register-client.ts'
+import type { Deployment } from './fault-injection/run-test.ts'
+import {
+  runIteration,
+  takeOver,
+  type WorkloadContext,
+  WORKLOADS,
+} from './fault-injection/workloads.ts'
+import { checkWithPorcupine } from './operations.ts'
 
 const CLIENTS = 3
 /**

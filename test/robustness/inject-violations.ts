@@ -1,6 +1,13 @@
 /** Injects violations into a correct history, to test that the checkers detect them. */
-import type { Event, History, Hold } from '../harness/history/history.ts'
-import { groupBy, buildHistory, requestKey } from '../harness/history/history.ts'
+
+import {
+  buildHistory,
+  type Event,
+  groupBy,
+  type History,
+  type Hold,
+  requestKey,
+} from '../harness/history/history.ts'
 
 /** Alters an event of one of two consecutive exclusive holders. */
 type Mutation = (event: Event, first: Hold, next: Hold) => Event

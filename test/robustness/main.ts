@@ -17,18 +17,21 @@
  * Exit codes: 0 (valid) if the guarantees held, 1 (invalid) if one was violated, and 2 (unknown) if
  * a server did not start or a fault had no effect.
  */
+
 import { existsSync, mkdirSync, readFileSync, writeFileSync } from 'node:fs'
 import { join, resolve } from 'node:path'
-import type { TestResult } from './report.ts'
-import { combineVerdicts } from './report.ts'
-import type { Output } from './fault-injection/reporter.ts'
-import { EXIT_CODES, formatSummary, createReporter } from './fault-injection/reporter.ts'
-import type { AnyEnvironment, TestCase } from './fault-injection/verify.ts'
-import { verify } from './fault-injection/verify.ts'
-import { describePrerequisite } from './environments/prerequisites.ts'
-import { ENVIRONMENTS, PLAIN_KEYS_ENVIRONMENTS, isMissing } from './environments/index.ts'
-import { parseScriptArgs } from '../harness/processes/parse-script-args.ts'
 import { installPackages } from '../../tools/packages.mjs'
+import { parseScriptArgs } from '../harness/processes/parse-script-args.ts'
+import { ENVIRONMENTS, PLAIN_KEYS_ENVIRONMENTS, isMissing } from './environments/index.ts'
+import { describePrerequisite } from './environments/prerequisites.ts'
+import {
+  createReporter,
+  EXIT_CODES,
+  formatSummary,
+  type Output,
+} from './fault-injection/reporter.ts'
+import { type AnyEnvironment, type TestCase, verify } from './fault-injection/verify.ts'
+import { combineVerdicts, type TestResult } from './report.ts'
 
 const WORKER = resolve('test/robustness/dist/worker.js')
 

@@ -5,6 +5,7 @@
  * executes, or expires at any time after the holder's last interval. A request that was never
  * granted produces no operation.
  */
+
 import { spawnSync } from 'node:child_process'
 import { fileURLToPath } from 'node:url'
 import { MAX_CAPACITY } from '../../src/contract.ts'

@@ -2,6 +2,7 @@
  * The result of a run: a list of tests, each with one server, one fault and a verdict. It is plain
  * data, and is stored as JSON.
  */
+
 import type { Violation } from '../harness/history/history.ts'
 import type { PorcupineResult } from './operations.ts'
 

@@ -1,4 +1,5 @@
 /** Renders the holds and events around a violation as text. */
+
 import type { Event, History, Violation } from '../harness/history/history.ts'
 
 /** The length of a bar, in characters. */

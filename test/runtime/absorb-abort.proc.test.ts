@@ -1,7 +1,7 @@
 /** The abort that follows a function's own error, in real processes. */
+
 import { describe, expect, test } from 'vitest'
-import type { ExitResult } from '../harness/helpers/host.ts'
-import { Host } from '../harness/helpers/host.ts'
+import { type ExitResult, Host } from '../harness/helpers/host.ts'
 
 /** The stream must still be open at the bad row, so the file is larger than its buffers. */
 const ROWS = `${'x'.repeat(500)}\n`.repeat(10_000)

@@ -1,14 +1,16 @@
 /** The compiler checks most of this file: each `@ts-expect-error` fails if its line is accepted. */
+
 import { expect, expectTypeOf, test } from 'vitest'
-import type { LeaseInstant, TimeoutInstant } from '../../src/runtime/instant.ts'
 import {
   addMs,
   DISTANT_PAST,
   earliest,
   latest,
+  type LeaseInstant,
   msBetween,
   NEVER,
   nextMultiple,
+  type TimeoutInstant,
   toInstant,
 } from '../../src/runtime/instant.ts'
 import { Timing } from '../../src/runtime/timing.ts'

@@ -1,9 +1,8 @@
 import * as fc from 'fast-check'
 import { expect, test } from 'vitest'
-import type { LeaseInstant } from '../../src/runtime/instant.ts'
-import { addMs, msBetween, toInstant } from '../../src/runtime/instant.ts'
-import { TimerQueue } from '../../src/runtime/timer-queue.ts'
+import { addMs, type LeaseInstant, msBetween, toInstant } from '../../src/runtime/instant.ts'
 import { LeaseClock } from '../../src/runtime/lease-clock.ts'
+import { TimerQueue } from '../../src/runtime/timer-queue.ts'
 import { simulatedTime } from '../../src/testing/simulated.ts'
 
 function setUp(drift = 0) {

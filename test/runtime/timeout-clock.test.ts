@@ -1,7 +1,8 @@
 /** The timeouts of callers count only the time in which their process runs. */
+
 import { expect, test } from 'vitest'
-import { trackOutcome, createWorld } from '../harness/helpers/world.ts'
 import { TIMED_OUT } from '../harness/helpers/busy-errors.ts'
+import { trackOutcome, createWorld } from '../harness/helpers/world.ts'
 
 const HOUR_MS = 3_600_000
 

@@ -1,10 +1,10 @@
 /** One client outlives several tests, whose fake clocks discard its timers. */
+
 import { afterEach, expect, test, vi } from 'vitest'
-import type { Locks } from '../../src/index.ts'
-import { connect } from '../../src/index.ts'
-import { trackOutcome } from '../harness/helpers/world.ts'
-import { closeAfterTest } from '../harness/helpers/cleanup.ts'
+import { connect, type Locks } from '../../src/index.ts'
 import { TIMED_OUT } from '../harness/helpers/busy-errors.ts'
+import { closeAfterTest } from '../harness/helpers/cleanup.ts'
+import { trackOutcome } from '../harness/helpers/world.ts'
 
 afterEach(() => void vi.useRealTimers())
 

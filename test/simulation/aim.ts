@@ -2,6 +2,7 @@
  * Times the faults that are aimed at messages. Most races last for one round trip, and a fault at a
  * random time rarely hits them.
  */
+
 import type { Delivery, Aim, MessageKind, Plan, TimedFault } from './plan.ts'
 
 export class FaultAimer {

@@ -1,4 +1,5 @@
 /** The command `npm run simulate`. */
+
 import { expect, test } from 'vitest'
 import { simulate } from './simulate.ts'
 

@@ -3,6 +3,7 @@
  * the middle of its work. The ordinary checkers verify that the work of two leaders never overlaps.
  * The lanes of a process share its client, so their campaigns also replace each other.
  */
+
 import { generateCasPlan } from './cas/plan.ts'
 import { generateEtcdPlan } from './etcd/plan.ts'
 import { generateSingleServerPlan } from './memory/plan.ts'

@@ -5,6 +5,7 @@
  * To add a fault, list it in `SERVERS_BY_FAULT`. Call `world.effects.record` where it harms a
  * message, a request or a connection, which may be later than where it is injected.
  */
+
 import type { FaultPlan, MessageFault, MessageKind, Plan, ServerPlan } from './plan.ts'
 
 export type ServerName = ServerPlan['kind'] | 'cas'

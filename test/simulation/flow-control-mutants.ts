@@ -1,4 +1,5 @@
 /** Mutants of the client's flow control. Only plans with load can detect them: see load.ts. */
+
 import type { Mutant } from './mutant.ts'
 
 const BARRIER = 'core/dispatch/release-barrier.ts'

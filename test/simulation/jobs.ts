@@ -2,14 +2,14 @@
  * Plans in which the processes call one scheduled job, and the checks that no occurrence runs early
  * or again after its success, and that every attempt counts. The ordinary checkers verify that runs do not overlap.
  */
+
 import { AsyncLocalStorage } from 'node:async_hooks'
 import { subscribe } from 'node:diagnostics_channel'
-import type { Lease } from '../../src/core/lease/lease.ts'
 import type { JobEvent } from '../../src/core/lease/events.ts'
+import type { Lease } from '../../src/core/lease/lease.ts'
 import type { JobContext } from '../../src/jobs/types.ts'
 import type { CaseCounter } from '../harness/history/exemptions.ts'
-import type { History, Violation } from '../harness/history/history.ts'
-import { requestKey } from '../harness/history/history.ts'
+import { type History, requestKey, type Violation } from '../harness/history/history.ts'
 import { generateCasPlan } from './cas/plan.ts'
 import { generateEtcdPlan } from './etcd/plan.ts'
 import { generateSingleServerPlan } from './memory/plan.ts'

@@ -1,5 +1,4 @@
-import type { LoadFnOutput } from 'node:module'
-import { registerHooks } from 'node:module'
+import { type LoadFnOutput, registerHooks } from 'node:module'
 import { exposeKnobs } from './knobs.ts'
 
 /** Exposes the knobs of the modules that Node.js loads from now on, by a dynamic `import`. */

@@ -5,6 +5,7 @@
  * In `src/`, they are plain constants. `exposeKnobs` makes them variables while a module is loaded:
  * in knob-hook.ts for Node.js, and in vitest.config.ts for Vitest.
  */
+
 import type { Random } from './random.ts'
 
 /** The values that a schedule may draw, by file and constant. */

@@ -1,4 +1,6 @@
 /** A backend behind a simulated wire, which carries commands to the server and results back. */
+
+import { getQueueName } from '../../src/command.ts'
 import type {
   Backend,
   Command,
@@ -8,7 +10,6 @@ import type {
   QueueSnapshot,
 } from '../../src/contract.ts'
 import { BackendError } from '../../src/errors/errors.ts'
-import { getQueueName } from '../../src/command.ts'
 import type { MessageKind } from './plan.ts'
 import type { ClientContext } from './server.ts'
 import type { RemoteNode, Subscriber, Wire } from './wire.ts'

@@ -1,4 +1,5 @@
 /** Bugs that delay a lock after a fault or under load, or make a call hang. */
+
 import type { Mutant } from './mutant.ts'
 import { SCENARIOS } from './recovery.ts'
 

@@ -2,8 +2,8 @@
  * Adds load to a plan: bursts of concurrent callers, and limits so small that these callers fill
  * the client's own queues.
  */
-import type { BurstPlan, Plan, ProcessPlan, TaskPlan } from './plan.ts'
-import { getHealedAt } from './plan.ts'
+
+import { type BurstPlan, getHealedAt, type Plan, type ProcessPlan, type TaskPlan } from './plan.ts'
 import { Random } from './random.ts'
 
 /** Separates the random streams of the load from those of the plan. */

@@ -3,6 +3,7 @@
  * lockdep. That needs no second caller to complete a deadlock, which the liveness check would
  * report only after the longest plausible wait.
  */
+
 import type { Backend, LockRequest } from '../../src/contract.ts'
 import type { Violation } from '../harness/history/history.ts'
 import type { TaskPlan } from './plan.ts'

@@ -1,4 +1,5 @@
 /** Checks that a lost lease from `acquire` has been logged by the end of its release. */
+
 import type { Lease, Logger, ReleaseOutcome } from '../../src/index.ts'
 import type { Violation } from '../harness/history/history.ts'
 

@@ -20,6 +20,7 @@
  * or with 64 for invalid arguments. Only a scan without a mutant tolerates a few minor findings:
  * see "Simulation scans" in tools/README.md.
  */
+
 import { constants } from 'node:os'
 import { setImmediate } from 'node:timers/promises'
 import { parseScriptArgs } from '../harness/processes/parse-script-args.ts'

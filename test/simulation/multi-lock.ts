@@ -1,4 +1,5 @@
 /** Plans in which overlapping multi-locks compete with each other and with single locks. */
+
 import { generateCasPlan } from './cas/plan.ts'
 import { generateSingleServerPlan } from './memory/plan.ts'
 import type { Mutant } from './mutant.ts'

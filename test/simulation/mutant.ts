@@ -4,11 +4,11 @@
  * Each mutant is a textual patch to a copy of the sources. The replaced text must occur exactly
  * once or the run fails, which keeps the patches in sync with the code.
  */
+
 import { cpSync, mkdtempSync, readFileSync, rmSync, symlinkSync, writeFileSync } from 'node:fs'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
-import type { Library } from './library.ts'
-import { REGISTER_PATH, loadLibrary } from './library.ts'
+import { type Library, loadLibrary, REGISTER_PATH } from './library.ts'
 
 export interface Mutant {
   readonly name: string

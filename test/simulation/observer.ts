@@ -6,6 +6,7 @@
  * A request is queued if a snapshot shows it. It is a holder if its position implies that, or if
  * any client was notified of its grant.
  */
+
 import type { RequestSnapshot, QueueSnapshot } from '../../src/contract.ts'
 import type { Queue, QueueEntry } from '../../src/queue/lock-table.ts'
 import type { Recorder } from '../harness/history/history.ts'

@@ -4,6 +4,7 @@
  *
  * Leases are far longer than most budgets, so a request that is left to expire exceeds them.
  */
+
 import type { ServerName } from './fault-effects.ts'
 import type { Library } from './library.ts'
 import type { FaultPlan, MessageFault, Plan, ServerPlan, TaskPlan } from './plan.ts'

@@ -1,9 +1,9 @@
 /** Validates the arguments of `npm run simulate`, which main.ts describes. */
+
 import { availableParallelism } from 'node:os'
 import { pathToFileURL } from 'node:url'
 import type { parseArgs } from 'node:util'
-import type { ModelName } from './models.ts'
-import { MODELS } from './models.ts'
+import { type ModelName, MODELS } from './models.ts'
 import type { Mutant } from './mutant.ts'
 import { getRedisSkipReason } from './redis/script-host.ts'
 

@@ -2,11 +2,11 @@
  * Shrinks a plan for as long as it still fails: fewer faults, processes and tasks, and a more
  * reliable network.
  */
+
 import type { Event } from '../harness/history/history.ts'
 import type { Library } from './library.ts'
 import type { Plan, ProcessPlan } from './plan.ts'
-import type { RunResult } from './run.ts'
-import { runPlan } from './run.ts'
+import { runPlan, type RunResult } from './run.ts'
 
 /** The time limit for shrinking. The smallest schedule found by then is small enough to read. */
 const SHRINK_TIMEOUT_MS = 60_000

@@ -9,8 +9,7 @@ import { withMutant } from './mutant.ts'
 import type { Plan } from './plan.ts'
 import { runPlan, runSampled } from './run.ts'
 import { FIRST_SIZED_SEED } from './size-scale.ts'
-import type { Dimension } from './sizes.ts'
-import { LARGE_SIZES } from './sizes.ts'
+import { type Dimension, LARGE_SIZES } from './sizes.ts'
 
 const library = await loadLibrary(SOURCE_DIR)
 

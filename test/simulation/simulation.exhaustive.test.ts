@@ -1,4 +1,5 @@
 /** The long runs of the simulation, for `npm run test:matrix exhaustive`. */
+
 import { expect, test, vi } from 'vitest'
 import { RUN_MULTIPLIER, SEED } from '../harness/helpers/settings.ts'
 import { SOURCE_DIR } from './library.ts'

@@ -5,9 +5,9 @@
  * - Knobs shrink the thresholds, so that a few callers cross them too.
  * - Messages arrive in batches, as they do in a busy process.
  */
+
 import { COUNT_KNOBS, drawKnobs } from './knobs.ts'
-import type { Plan, ProcessPlan, TaskPlan } from './plan.ts'
-import { CAPACITY, getHealedAt } from './plan.ts'
+import { CAPACITY, getHealedAt, type Plan, type ProcessPlan, type TaskPlan } from './plan.ts'
 import { Random } from './random.ts'
 
 const STREAM_ID = 12_000

@@ -1,4 +1,5 @@
 /** Measures how large a schedule has become. A plan only says what its callers will attempt. */
+
 import { DAY_MS } from '../../src/util/time-units.ts'
 import type { Event } from '../harness/history/history.ts'
 

@@ -2,8 +2,8 @@
  * Adds phases in which the server answers all clients late. Unlike with one late message, a resend
  * and a new connection are then just as slow.
  */
-import type { Plan, SlowReplies } from './plan.ts'
-import { MAX_MESSAGE_DELAY_MS } from './plan.ts'
+
+import { MAX_MESSAGE_DELAY_MS, type Plan, type SlowReplies } from './plan.ts'
 import { Random } from './random.ts'
 import { FIRST_SIZED_SEED } from './size-scale.ts'
 

@@ -5,8 +5,9 @@
  * The differential tests show that the Lua and SQL implementations equal this table. They cannot
  * see a bug that all three share.
  */
-import type { ClockReading, LockTable } from '../../src/queue/lock-table.ts'
+
 import type { AcquireResult } from '../../src/contract.ts'
+import type { ClockReading, LockTable } from '../../src/queue/lock-table.ts'
 import type { Violation } from '../harness/history/history.ts'
 import type { Library } from './library.ts'
 import { generateSingleServerPlan } from './memory/plan.ts'

@@ -1,7 +1,7 @@
 /** Subscribers make the client do more, such as extra reads, which must not affect a guarantee. */
+
 import { channels, unboundedHoldChannel } from '../../src/core/lease/events.ts'
-import type { TracedCall } from '../../src/core/request/lock-trace.ts'
-import { traceChannel } from '../../src/core/request/lock-trace.ts'
+import { traceChannel, type TracedCall } from '../../src/core/request/lock-trace.ts'
 
 /** Traces every call and listens to every event, until the returned function is called. */
 export function subscribeToTelemetry(): () => void {

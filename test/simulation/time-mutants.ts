@@ -1,4 +1,5 @@
 /** Bugs that no schedule of a few seconds can show. See time-scale.ts. */
+
 import type { Mutant } from './mutant.ts'
 
 const QUEUE_LUA = 'backends/redis/queue/queue.lua'

@@ -2,8 +2,7 @@ import { expect, test } from 'vitest'
 import { loadLibrary, SOURCE_DIR } from './library.ts'
 import { MODELS } from './models.ts'
 import { runPlan } from './run.ts'
-import type { Dimension } from './sizes.ts'
-import { LARGE_SIZES } from './sizes.ts'
+import { type Dimension, LARGE_SIZES } from './sizes.ts'
 
 const plans = Array.from({ length: 1000 }, (_, index) =>
   MODELS['swarm-cas'].generatePlan(index + 1),

@@ -14,10 +14,18 @@
  * of more than minutes, the processes hibernate: like serverless functions, they are paused for
  * most of the time, and wake up several times per lease.
  */
+
 import { DAY_MS, HOUR_MS, MINUTE_MS } from '../../src/util/time-units.ts'
 import { drawKnobs, TIME_KNOBS } from './knobs.ts'
-import type { FaultPlan, Plan, ProcessPlan, TaskPlan } from './plan.ts'
-import { DRIFT, getHealedAt, MAX_MESSAGE_DELAY_MS } from './plan.ts'
+import {
+  DRIFT,
+  type FaultPlan,
+  getHealedAt,
+  MAX_MESSAGE_DELAY_MS,
+  type Plan,
+  type ProcessPlan,
+  type TaskPlan,
+} from './plan.ts'
 import { Random } from './random.ts'
 
 const STREAM_ID = 11_000

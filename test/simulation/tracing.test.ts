@@ -1,7 +1,7 @@
 /** Runs schedules with a tracer, whose reads and metadata must not affect any guarantee. */
+
 import { expect, onTestFinished, test } from 'vitest'
-import type { TracedCall } from '../../src/core/request/lock-trace.ts'
-import { traceChannel } from '../../src/core/request/lock-trace.ts'
+import { traceChannel, type TracedCall } from '../../src/core/request/lock-trace.ts'
 import { loadLibrary, SOURCE_DIR } from './library.ts'
 import { MODELS } from './models.ts'
 import { runPlan } from './run.ts'

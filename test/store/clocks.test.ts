@@ -1,10 +1,11 @@
 /** Lease expiry under clock skew, clock jumps, outages and process pauses. */
+
 import { expect, test } from 'vitest'
+import type { Backend, AcquireResult } from '../../src/contract.ts'
+import { realRuntime } from '../../src/runtime/runtime.ts'
 import { CasBackend } from '../../src/store/backend.ts'
 import type { WriteRequest, Store } from '../../src/store/index.ts'
-import { realRuntime } from '../../src/runtime/runtime.ts'
 import { testClockSkew } from '../harness/helpers/differential.ts'
-import type { Backend, AcquireResult } from '../../src/contract.ts'
 import { StoreFixture } from '../harness/helpers/store-fixture.ts'
 
 testClockSkew(

@@ -1,4 +1,5 @@
 /** Documents that are corrupt, or that another version has written. */
+
 import { expect, test } from 'vitest'
 import type { Store } from '../../src/store/index.ts'
 import { StoreFixture } from '../harness/helpers/store-fixture.ts'

@@ -1,11 +1,10 @@
 /** The conformance suite on an in-memory store: healthy, slow, with conflicts and with clock skew. */
+
 import { expect, test } from 'vitest'
 import type { Store } from '../../src/entry-points/store.ts'
-import type { BackendFixture } from '../../src/testing/index.ts'
-import { conformance } from '../../src/testing/index.ts'
+import { type BackendFixture, conformance } from '../../src/testing/index.ts'
 import { describeConformance } from '../harness/helpers/conformance/suite.ts'
-import type { StoreOptions } from '../harness/helpers/store-fixture.ts'
-import { StoreFixture } from '../harness/helpers/store-fixture.ts'
+import { StoreFixture, type StoreOptions } from '../harness/helpers/store-fixture.ts'
 
 let seed = 0
 

@@ -1,17 +1,18 @@
 /**
  * Write contention on one document: one write of each round succeeds, but the store replies to all.
  */
+
 import { expect, test } from 'vitest'
 import type { Backend, Command } from '../../src/contract.ts'
-import type { Store } from '../../src/store/index.ts'
-import { InterruptedBatchError } from '../../src/store/interrupted-batch-error.ts'
 import { BackendError } from '../../src/errors/errors.ts'
 import type { Locks } from '../../src/index.ts'
 import { sleepFor } from '../../src/runtime/runtime.ts'
-import { trackOutcome } from '../harness/helpers/world.ts'
+import type { Store } from '../../src/store/index.ts'
+import { InterruptedBatchError } from '../../src/store/interrupted-batch-error.ts'
 import { connect } from '../harness/connect.ts'
-import { StoreFixture } from '../harness/helpers/store-fixture.ts'
 import { TIMED_OUT } from '../harness/helpers/busy-errors.ts'
+import { StoreFixture } from '../harness/helpers/store-fixture.ts'
+import { trackOutcome } from '../harness/helpers/world.ts'
 
 const connectLocks = (fixture: StoreFixture, backend: Backend): Locks =>
   connect(backend, { runtime: fixture.time.runtime(), slowAcquireAfterMs: 3_600_000 })

@@ -1,4 +1,5 @@
 /** A detached lease is shared by several clients, each of which caches the lock's document. */
+
 import { describe, expect, test } from 'vitest'
 import type { WriteRequest } from '../../src/store/store.ts'
 import { bindCommands, recordBackendEvents } from '../harness/helpers/commands.ts'

@@ -1,14 +1,14 @@
 /** An optimistic write uses an estimate of the store's clock. A wrong estimate must not matter. */
+
 import { MongoClient } from 'mongodb'
 import { describe, expect, test, vi } from 'vitest'
 import { createBackendForUrl } from '../../src/connect/connect.ts'
-import type { LockRequest } from '../../src/contract.ts'
-import type { Backend } from '../../src/contract.ts'
+import type { Backend, LockRequest } from '../../src/contract.ts'
 import { realRuntime } from '../../src/runtime/runtime.ts'
-import { DatabaseServer, MARIADB, SINGLE_MONGODB } from '../harness/servers/database.ts'
 import { closeAfterFile, closeAfterTest } from '../harness/helpers/cleanup.ts'
-import { startMariadb } from '../harness/servers/mariadb.ts'
 import { bindCommands, createRequest } from '../harness/helpers/commands.ts'
+import { DatabaseServer, MARIADB, SINGLE_MONGODB } from '../harness/servers/database.ts'
+import { startMariadb } from '../harness/servers/mariadb.ts'
 
 const TTL_MS = 20_000
 

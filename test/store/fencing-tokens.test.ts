@@ -1,4 +1,5 @@
 /** After a data loss, fencing tokens restart from the store's clock, so none may be ahead of it. */
+
 import { expect, test } from 'vitest'
 import type { Backend, HeldResult } from '../../src/contract.ts'
 import { sleepFor } from '../../src/runtime/runtime.ts'

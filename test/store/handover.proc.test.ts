@@ -1,12 +1,13 @@
 /** The polls of MySQL and the change events of MongoDB carry the document, unless it is long. */
+
 import { describe, expect, test } from 'vitest'
-import { DatabaseServer, MARIADB, MONGODB } from '../harness/servers/database.ts'
-import { startMariadb } from '../harness/servers/mariadb.ts'
-import { MAX_ATTACHED_VALUE_LENGTH } from '../../src/store/pooled-store.ts'
 import { createBackendForUrl } from '../../src/connect/connect.ts'
 import type { HeldResult } from '../../src/contract.ts'
+import { MAX_ATTACHED_VALUE_LENGTH } from '../../src/store/pooled-store.ts'
 import { closeAfterFile, closeAfterTest } from '../harness/helpers/cleanup.ts'
 import { bindCommands } from '../harness/helpers/commands.ts'
+import { DatabaseServer, MARIADB, MONGODB } from '../harness/servers/database.ts'
+import { startMariadb } from '../harness/servers/mariadb.ts'
 
 const TTL_MS = 60_000
 

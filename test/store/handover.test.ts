@@ -1,7 +1,8 @@
 /** The cost of a handover: its requests, and the messages in sequence from release to grant. */
+
 import { describe, expect, test } from 'vitest'
-import type { AttachedDocument } from '../../src/store/pooled-store.ts'
 import type { Lease, Locks } from '../../src/index.ts'
+import type { AttachedDocument } from '../../src/store/pooled-store.ts'
 import { StoreNetwork } from './network.ts'
 
 const MESSAGE_MS = 10

@@ -1,4 +1,5 @@
 /** Writes that arrive late, and writes whose reply is lost. */
+
 import { expect, test } from 'vitest'
 import type { Backend } from '../../src/contract.ts'
 import type { WriteRequest } from '../../src/store/index.ts'

@@ -1,6 +1,5 @@
 import { expect, test } from 'vitest'
-import type { NameIndexes } from '../../src/store/list-unexpired.ts'
-import { listUnexpired } from '../../src/store/list-unexpired.ts'
+import { listUnexpired, type NameIndexes } from '../../src/store/list-unexpired.ts'
 
 test.for([
   { count: 300, hasExpiryIndex: true, scanCount: 0 },

@@ -1,8 +1,9 @@
 /** The CAS backend with many lock names: its polls, its cache, and a backlog at the store. */
+
 import { expect, test } from 'vitest'
-import type { PooledStore } from '../../src/store/pooled-store.ts'
 import { LazyBackend } from '../../src/backend-kit/lazy-backend.ts'
 import type { Backend, LockRequest } from '../../src/contract.ts'
+import type { PooledStore } from '../../src/store/pooled-store.ts'
 import { StoreFixture } from '../harness/helpers/store-fixture.ts'
 
 const LONG_LEASE = { ttlMs: 60_000, waiterTtlMs: 60_000, blocking: true }

@@ -1,7 +1,8 @@
 /** Lock clients of a store like the built-in ones, with exact latencies in simulated time. */
-import { connect } from '../harness/connect.ts'
-import type { PooledStore, SummaryUpdate } from '../../src/store/pooled-store.ts'
+
 import type { Locks } from '../../src/index.ts'
+import type { PooledStore, SummaryUpdate } from '../../src/store/pooled-store.ts'
+import { connect } from '../harness/connect.ts'
 import { StoreFixture } from '../harness/helpers/store-fixture.ts'
 
 export interface NetworkOptions {

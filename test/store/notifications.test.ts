@@ -1,4 +1,5 @@
 /** How a waiter learns of a change: by polling the store, or by watching it. */
+
 import { expect, test } from 'vitest'
 import { recordBackendEvents } from '../harness/helpers/commands.ts'
 import { StoreFixture } from '../harness/helpers/store-fixture.ts'

@@ -1,7 +1,8 @@
 /** When the connections to a compare-and-swap store are replaced. */
+
 import { expect, test } from 'vitest'
-import { StoreFixture } from '../harness/helpers/store-fixture.ts'
 import { resetIfDead } from '../harness/helpers/reset-if-dead.ts'
+import { StoreFixture } from '../harness/helpers/store-fixture.ts'
 
 test.each([
   ['a contended name', true],

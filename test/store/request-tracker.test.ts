@@ -1,7 +1,8 @@
 /** The timeout of a request to the store, and what counts as progress. */
+
 import { expect, test } from 'vitest'
-import { RequestTracker } from '../../src/store/request-tracker.ts'
 import { sleepFor } from '../../src/runtime/runtime.ts'
+import { RequestTracker } from '../../src/store/request-tracker.ts'
 import { StoreFixture } from '../harness/helpers/store-fixture.ts'
 
 test('a command to an unresponsive store times out', async () => {

@@ -1,7 +1,7 @@
 /** An SDK resends a write whose reply was lost, and the store reports the second copy's conflict. */
+
 import { describe, expect, test } from 'vitest'
-import type { Locks, Store } from '../../src/entry-points/store.ts'
-import { connect, createBackend } from '../../src/entry-points/store.ts'
+import { connect, createBackend, type Locks, type Store } from '../../src/entry-points/store.ts'
 import { describeConformance } from '../harness/helpers/conformance/suite.ts'
 import { StoreFixture } from '../harness/helpers/store-fixture.ts'
 

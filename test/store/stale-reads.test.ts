@@ -1,4 +1,5 @@
 /** A final "no" never comes from a stale read. */
+
 import { EventEmitter, once } from 'node:events'
 import { expect, test } from 'vitest'
 import { connect } from '../../src/connect/connect.ts'

@@ -1,4 +1,5 @@
 /** Starvation with many clients or over a long time. These cases are too slow for `npm test`. */
+
 import { expect, test } from 'vitest'
 import type { Backend } from '../../src/contract.ts'
 import { StoreFixture } from '../harness/helpers/store-fixture.ts'

@@ -1,12 +1,13 @@
 /** The clients and scenarios that the short and the long starvation tests share. */
+
 import { expect } from 'vitest'
 import type { Backend } from '../../src/contract.ts'
 import type { Locks } from '../../src/index.ts'
 import { sleepFor } from '../../src/runtime/runtime.ts'
 import type { SimulatedRuntime } from '../../src/testing/simulated.ts'
-import { trackOutcome } from '../harness/helpers/world.ts'
 import { connect } from '../harness/connect.ts'
 import { StoreFixture } from '../harness/helpers/store-fixture.ts'
+import { trackOutcome } from '../harness/helpers/world.ts'
 
 export const DISTANT_MS = 150
 

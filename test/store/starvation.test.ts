@@ -2,15 +2,16 @@
  * A distant client competes with nearby ones, whose writes can defeat all of its own. The large
  * cases are in starvation-load.background.test.ts.
  */
+
 import { expect, test } from 'vitest'
 import { BASE_BACKOFF_CAP_MS } from '../../src/store/starvation.ts'
 import { bindCommands } from '../harness/helpers/commands.ts'
-import { trackOutcome } from '../harness/helpers/world.ts'
 import { StoreFixture } from '../harness/helpers/store-fixture.ts'
-import type { Client } from './starvation-scenarios.ts'
+import { trackOutcome } from '../harness/helpers/world.ts'
 import {
   addClient,
   addDeadWaiter,
+  type Client,
   compete,
   DISTANT_MS,
   expectPlacesKept,

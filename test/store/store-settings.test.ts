@@ -1,11 +1,10 @@
 /** Clients of a store with slow polls, a clock of whole seconds, or much clock skew. */
+
 import { describe, expect, test } from 'vitest'
+import { connect, type ConnectOptions, type Store } from '../../src/entry-points/store.ts'
 import { sleepFor } from '../../src/runtime/runtime.ts'
-import type { ConnectOptions, Store } from '../../src/entry-points/store.ts'
-import { connect } from '../../src/entry-points/store.ts'
+import { StoreFixture, type StoreOptions } from '../harness/helpers/store-fixture.ts'
 import { trackOutcome } from '../harness/helpers/world.ts'
-import type { StoreOptions } from '../harness/helpers/store-fixture.ts'
-import { StoreFixture } from '../harness/helpers/store-fixture.ts'
 
 /** Adds a client with its own store clock, and records its requests and warnings. */
 function addClient(fixture: StoreFixture, storeOptions: StoreOptions, options?: ConnectOptions) {

@@ -1,4 +1,5 @@
 /** MySQL and MongoDB URLs, as providers and other clients write them. */
+
 import { expect, test } from 'vitest'
 import { normalizeMongoUrl } from '../../src/backends/mongodb/url.ts'
 import { parseMysqlUrl } from '../../src/backends/mysql/url.ts'

@@ -1,13 +1,13 @@
 /** After `instrument()`, holdfast's commands are not traced, but the application's callbacks are. */
+
 import { createRequire } from 'node:module'
 import { Socket } from 'node:net'
 import { context, createContextKey, metrics, trace } from '@opentelemetry/api'
 import { MeterProvider } from '@opentelemetry/sdk-metrics'
 import { Redis } from 'ioredis'
 import { expect, onTestFinished, test, vi } from 'vitest'
-import type { Locks } from '../../src/index.ts'
-import { connect, subscribe } from '../../src/index.ts'
 import { createLog } from '../../src/connect/config.ts'
+import { connect, type Locks, subscribe } from '../../src/index.ts'
 import { runInBackground } from '../../src/runtime/async-context.ts'
 import { instrument } from '../../src/telemetry/otel.ts'
 import { BACKEND_SERVERS } from '../harness/helpers/backend-servers.ts'

@@ -1,4 +1,5 @@
 /** Reads the same metric through both exporters, as their monitoring systems would. */
+
 import { metrics } from '@opentelemetry/api'
 import { MeterProvider, MetricReader } from '@opentelemetry/sdk-metrics'
 import { Registry } from 'prom-client'

@@ -1,8 +1,7 @@
 import { describe, expect, onTestFinished, test } from 'vitest'
 import { BackendError } from '../../src/errors/errors.ts'
 import type { Candidate } from '../../src/index.ts'
-import type { Process, World } from '../harness/helpers/world.ts'
-import { createWorld } from '../harness/helpers/world.ts'
+import { createWorld, type Process, type World } from '../harness/helpers/world.ts'
 import { createPrometheusExporter, EXPORTERS, omitZeros } from './exporters.ts'
 
 function campaign({ time }: World, { locks }: Process, name: string): Candidate {

@@ -1,4 +1,5 @@
 /** Checks the files of `examples/monitoring` against real scrapes, each other and the docs. */
+
 import { readFileSync } from 'node:fs'
 import { Registry } from 'prom-client'
 import { expect, onTestFinished, test, vi } from 'vitest'

@@ -1,9 +1,8 @@
-import type { ReadableSpan } from '@opentelemetry/sdk-trace'
 import { SpanStatusCode } from '@opentelemetry/api'
-import { AlwaysOffSampler } from '@opentelemetry/sdk-trace'
+import { AlwaysOffSampler, type ReadableSpan } from '@opentelemetry/sdk-trace'
 import { expect, onTestFinished, test, vi } from 'vitest'
-import { instrument } from '../../src/telemetry/otel.ts'
 import { MAX_CAPACITY } from '../../src/contract.ts'
+import { instrument } from '../../src/telemetry/otel.ts'
 import { trackOutcome, collectWarnings, createWorld } from '../harness/helpers/world.ts'
 import { inSpan, recordSpans } from './spans.ts'
 

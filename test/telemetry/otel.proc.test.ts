@@ -1,4 +1,5 @@
 /** Links between the spans of two processes. The holder runs the built package. */
+
 import { execFileSync, spawn } from 'node:child_process'
 import { once } from 'node:events'
 import { createInterface } from 'node:readline'

@@ -1,11 +1,9 @@
 import { describe, expect, onTestFinished, test, vi } from 'vitest'
 import { BackendError } from '../../src/errors/errors.ts'
 import { realRuntime } from '../../src/runtime/runtime.ts'
-import type { ProcessOptions } from '../harness/helpers/world.ts'
-import { createWorld } from '../harness/helpers/world.ts'
+import { createWorld, type ProcessOptions } from '../harness/helpers/world.ts'
 import type { Fault } from '../harness/proxies/faulty-backend.ts'
-import type { Exporter } from './exporters.ts'
-import { createPrometheusExporter, EXPORTERS, omitZeros } from './exporters.ts'
+import { createPrometheusExporter, type Exporter, EXPORTERS, omitZeros } from './exporters.ts'
 
 const REFUSED: Fault = { fail: new BackendError('UNAVAILABLE', 'connection refused') }
 const SILENT: Fault = { lose: 'request', silent: true }

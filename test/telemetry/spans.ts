@@ -1,8 +1,8 @@
 /** Registers the OpenTelemetry SDK, and collects the spans that have ended. */
+
 import { context, trace } from '@opentelemetry/api'
 import { AsyncLocalStorageContextManager } from '@opentelemetry/context-async-hooks'
-import type { ReadableSpan, Sampler } from '@opentelemetry/sdk-trace'
-import { TracerProvider } from '@opentelemetry/sdk-trace'
+import { type ReadableSpan, type Sampler, TracerProvider } from '@opentelemetry/sdk-trace'
 import { onTestFinished } from 'vitest'
 import { instrument } from '../../src/telemetry/otel.ts'
 

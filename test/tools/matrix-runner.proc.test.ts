@@ -1,4 +1,5 @@
 /** The scheduling and the records of the matrix, in a small repository with rows that do nothing. */
+
 import { execFileSync, spawn, spawnSync } from 'node:child_process'
 import { createSocket } from 'node:dgram'
 import { once } from 'node:events'
@@ -15,12 +16,13 @@ import {
 } from 'node:fs'
 import { dirname, join } from 'node:path'
 import { beforeEach, describe, expect, onTestFinished, test, vi } from 'vitest'
-import type { Outcome, RunOptions } from '../../tools/matrix-runner.ts'
 import {
   hashSources,
+  type Outcome,
   readAttempts,
   reserveMachine,
   RESULTS_FILE,
+  type RunOptions,
   runRows,
   summarize,
 } from '../../tools/matrix-runner.ts'

@@ -1,7 +1,7 @@
 /** A shop with hung handlers, a crashed worker and a failing job. */
+
 import { setTimeout as sleep } from 'node:timers/promises'
-import type { Locks } from '../../src/index.ts'
-import { connect } from '../../src/index.ts'
+import { connect, type Locks } from '../../src/index.ts'
 import { realRuntime } from '../../src/runtime/runtime.ts'
 
 const hang = (): Promise<never> => new Promise(() => {})

@@ -1,10 +1,9 @@
 /** What the tests of the dashboard in a real browser share. */
-import type { Browser, BrowserContextOptions, Page } from 'playwright-core'
-import { chromium } from 'playwright-core'
+
+import { type Browser, type BrowserContextOptions, chromium, type Page } from 'playwright-core'
 import { afterAll, beforeAll, expect, onTestFinished } from 'vitest'
 import { BROWSER_SKIP_REASON, hasBrowser } from '../harness/helpers/browser.ts'
-import type { CliProcess, CliSandbox } from '../harness/helpers/cli.ts'
-import { until } from '../harness/helpers/cli.ts'
+import { type CliProcess, type CliSandbox, until } from '../harness/helpers/cli.ts'
 
 export const isMissing = !hasBrowser()
 export let browser: Browser

@@ -1,4 +1,5 @@
 /** What the dashboard says in a real browser while its server stalls or is down. */
+
 import type { Page } from 'playwright-core'
 import { describe, expect, onTestFinished, test } from 'vitest'
 import { connect } from '../../src/index.ts'

@@ -1,4 +1,5 @@
 /** The dashboard in other people's servers, with each of its buttons. */
+
 import { once } from 'node:events'
 import { createServer, request } from 'node:http'
 import http2 from 'node:http2'
@@ -12,8 +13,7 @@ import Fastify from 'fastify'
 import { Hono } from 'hono'
 import { expect, onTestFinished, test } from 'vitest'
 import { connect } from '../../src/index.ts'
-import type { Dashboard } from '../../src/ui/index.ts'
-import { ui } from '../../src/ui/index.ts'
+import { type Dashboard, ui } from '../../src/ui/index.ts'
 import { closeAfterTest } from '../harness/helpers/cleanup.ts'
 import { expectOnlyOwnPath, readMounts } from '../harness/helpers/dashboard-mount.ts'
 

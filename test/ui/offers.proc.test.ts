@@ -1,4 +1,5 @@
 /** What the dashboard offers works in a real browser: its order, commands, search and history. */
+
 import { execFile } from 'node:child_process'
 import { promisify } from 'node:util'
 import type { Page } from 'playwright-core'

@@ -3,6 +3,7 @@
  * site's preview image. Needs Chromium, and takes two minutes. The page uses the system font,
  * which was Inter for the committed pictures.
  */
+
 import { spawn } from 'node:child_process'
 import { once } from 'node:events'
 import { pathToFileURL } from 'node:url'

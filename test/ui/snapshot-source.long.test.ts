@@ -1,7 +1,6 @@
 import { expect, test } from 'vitest'
-import { connect } from '../harness/connect.ts'
-import type { Backend } from '../../src/contract.ts'
 import { memoryBackend } from '../../src/backends/memory/index.ts'
+import type { Backend } from '../../src/contract.ts'
 import { BackendError } from '../../src/errors/errors.ts'
 import { sleepFor } from '../../src/runtime/runtime.ts'
 import { simulatedTime } from '../../src/testing/simulated.ts'
@@ -9,6 +8,7 @@ import type { DashboardSnapshot, PageQuery, Row, TableData } from '../../src/ui/
 import { ui } from '../../src/ui/index.ts'
 import { SnapshotSource } from '../../src/ui/snapshot-source.ts'
 import { DAY_MS } from '../../src/util/time-units.ts'
+import { connect } from '../harness/connect.ts'
 
 /** The dashboard's listings arrive `listMs` after the server has made them. */
 function setUp({ listMs = 0, prefix = '', kind = 'observed' } = {}) {

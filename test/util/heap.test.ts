@@ -1,7 +1,6 @@
 import { expect, test } from 'vitest'
 import { simulatedTime } from '../../src/testing/simulated.ts'
-import type { HeapNode } from '../../src/util/heap.ts'
-import { Heap } from '../../src/util/heap.ts'
+import { Heap, type HeapNode } from '../../src/util/heap.ts'
 
 test('after any insertions and removals, the first node is that of a stable sort', () => {
   const runtime = simulatedTime().runtime()

@@ -2,11 +2,12 @@
  * Everything that users get can be printed, copied and written as JSON, and never contains an owner
  * token.
  */
+
 import { inspect } from 'node:util'
 import { expect, onTestFinished, test } from 'vitest'
-import type { Command, CommandResult } from '../../src/contract.ts'
 import { MemoryBackend } from '../../src/backends/memory/index.ts'
 import { toRedisBackendError } from '../../src/backends/redis/errors.ts'
+import type { Command, CommandResult } from '../../src/contract.ts'
 import { channels } from '../../src/core/lease/events.ts'
 import { LeaseLostError, StaleFencingTokenError, connect } from '../../src/index.ts'
 import { closeAfterTest } from '../harness/helpers/cleanup.ts'

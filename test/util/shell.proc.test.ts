@@ -1,4 +1,5 @@
 /** Pastes suggested commands into each installed shell. */
+
 import { spawnSync } from 'node:child_process'
 import { mkdtempSync, readdirSync, readFileSync, rmSync, writeFileSync } from 'node:fs'
 import { tmpdir } from 'node:os'

@@ -1,7 +1,7 @@
 /** Calls the public methods as JavaScript can, with swapped and surplus arguments. */
+
 import { expect, test } from 'vitest'
-import type { Locks } from '../../src/index.ts'
-import { connect } from '../../src/index.ts'
+import { connect, type Locks } from '../../src/index.ts'
 import { createWorld } from '../harness/helpers/world.ts'
 
 const fn = (): void => {}

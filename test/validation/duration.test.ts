@@ -1,7 +1,7 @@
 import * as fc from 'fast-check'
 import { expect, test } from 'vitest'
-import { parseDuration } from '../../src/validation/duration.ts'
 import { describeValue as shown } from '../../src/util/format.ts'
+import { parseDuration } from '../../src/validation/duration.ts'
 import { RUN_MULTIPLIER } from '../harness/helpers/settings.ts'
 
 test.each([

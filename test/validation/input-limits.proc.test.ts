@@ -1,4 +1,5 @@
 /** The limits in `docs/error-handling.md`, in a process with little memory. */
+
 import { execFile } from 'node:child_process'
 import { promisify } from 'node:util'
 import { expect, test } from 'vitest'

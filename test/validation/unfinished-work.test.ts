@@ -1,4 +1,5 @@
 /** Critical sections that return before their work is done. */
+
 import assert from 'node:assert'
 import { Readable } from 'node:stream'
 import { runInNewContext } from 'node:vm'

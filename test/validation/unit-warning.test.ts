@@ -1,4 +1,5 @@
 /** Numbers that probably mean seconds, where the mistake would otherwise be silent. */
+
 import { Redis } from 'ioredis'
 import { describe, expect, test } from 'vitest'
 import { redisGuard } from '../../src/fencing/index.ts'

@@ -7,13 +7,13 @@
  *
  * A test fails if any of these files is out of date.
  */
+
 import { readFileSync } from 'node:fs'
 import { STATUSES } from '../../src/admin/statuses.ts'
-import type { CliCommand, OptionSpec } from '../../src/cli/args.ts'
-import { formatFlag } from '../../src/cli/args.ts'
+import { type CliCommand, formatFlag, type OptionSpec } from '../../src/cli/args.ts'
+import { COMMANDS, TOP_LEVEL_OPTIONS } from '../../src/cli/commands/index.ts'
 import { EXIT_CODE_TABLE } from '../../src/cli/exit.ts'
 import { formatSynopsis } from '../../src/cli/help.ts'
-import { COMMANDS, TOP_LEVEL_OPTIONS } from '../../src/cli/commands/index.ts'
 import { generatePublicApi } from './public-api.ts'
 
 const PUBLIC_API = 'test/public-api.txt'

@@ -1,4 +1,5 @@
 /** Parses the documents' code blocks, headings and links. */
+
 import { globSync, readFileSync } from 'node:fs'
 import { dirname, join, normalize } from 'node:path/posix'
 

@@ -1,4 +1,5 @@
 /** Lists every public export with its type, and every options type, from the built declarations. */
+
 import { globSync, readFileSync } from 'node:fs'
 import { dirname, join } from 'node:path'
 

@@ -1,4 +1,5 @@
 /** Runs the demo, and draws its output as a picture whose lines light up at their recorded times. */
+
 import { spawn } from 'node:child_process'
 import { once } from 'node:events'
 import { createInterface } from 'node:readline'

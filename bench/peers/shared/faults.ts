@@ -1,4 +1,5 @@
 /** What the fault comparison needs from a lock, and the settings that all its locks share. */
+
 import type { Redis } from 'ioredis5'
 import type { Fence } from '../../faults/resource.ts'
 import { peers } from './packages.ts'

@@ -1,4 +1,5 @@
 /** The competing lock packages of tools/deps/peers. `installPackages('peers')` installs them. */
+
 import { existsSync, readFileSync } from 'node:fs'
 import { createRequire } from 'node:module'
 import { join } from 'node:path'

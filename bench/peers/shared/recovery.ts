@@ -1,4 +1,5 @@
 /** What the recovery benchmark needs from a lock. */
+
 import type * as IORedis from 'ioredis'
 import type { Workload } from '../../recovery/workload.ts'
 

@@ -1,4 +1,5 @@
 /** What the speed, service and growth benchmarks need from a lock, and their shared settings. */
+
 import { setTimeout as sleep } from 'node:timers/promises'
 
 export interface Locker {

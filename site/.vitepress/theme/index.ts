@@ -1,6 +1,6 @@
 /** The theme of VitePress, and the playground of the home page. */
-import type { Theme } from 'vitepress'
-import { useData } from 'vitepress'
+
+import { type Theme, useData } from 'vitepress'
 import DefaultTheme from 'vitepress/theme-without-fonts'
 import { defineComponent, h, onMounted, onUnmounted, ref, watchEffect } from 'vue'
 

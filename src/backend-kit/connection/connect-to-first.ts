@@ -1,4 +1,5 @@
 /** Opens a connection to one of several servers, as in Happy Eyeballs (RFC 8305). */
+
 import type { Runtime, Timer } from '../../runtime/runtime.ts'
 
 export interface ConnectToFirstOptions<Server, Connection> {

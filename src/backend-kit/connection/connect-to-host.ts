@@ -5,14 +5,17 @@
  * Node moves on to the next IP address of a name only if the TCP connection fails. The kernel of a
  * hung server still accepts connections, so every reconnect would lead to that server again.
  */
+
 import { BackendError } from '../../errors/errors.ts'
-import type { LookupFunction } from '../../runtime/dns.ts'
-import { createFixedLookup, isHostName, resolveHost } from '../../runtime/dns.ts'
+import {
+  createFixedLookup,
+  isHostName,
+  type LookupFunction,
+  resolveHost,
+} from '../../runtime/dns.ts'
 import { isWorkerd } from '../../runtime/is-workerd.ts'
-import type { Timer } from '../../runtime/runtime.ts'
-import { realRuntime } from '../../runtime/runtime.ts'
-import type { ConnectToFirstOptions } from './connect-to-first.ts'
-import { connectToFirst } from './connect-to-first.ts'
+import { realRuntime, type Timer } from '../../runtime/runtime.ts'
+import { connectToFirst, type ConnectToFirstOptions } from './connect-to-first.ts'
 import type { LookupTracker } from './lookup-tracker.ts'
 
 /** How long one IP address of a name may take before the next one is tried in parallel. */

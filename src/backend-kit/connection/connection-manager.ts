@@ -11,14 +11,13 @@
  * An open connection that is silent may be slow or dead too, so it races a new set-up: see
  * {@link ConnectionManager.replaceIfDead}.
  */
-import type { ConnectionActivity } from '../../contract.ts'
-import { REQUEST_TIMEOUT_MS } from '../../contract.ts'
-import { BackendError } from '../../errors/errors.ts'
+
+import { type ConnectionActivity, REQUEST_TIMEOUT_MS } from '../../contract.ts'
 import { getErrorMessage } from '../../errors/error-info.ts'
+import { BackendError } from '../../errors/errors.ts'
+import { describeFailure, type Log } from '../../log/log.ts'
 import type { Runtime, Timer } from '../../runtime/runtime.ts'
 import { LinkedList } from '../../util/linked-list.ts'
-import type { Log } from '../../log/log.ts'
-import { describeFailure } from '../../log/log.ts'
 import { ConnectionError } from '../errors.ts'
 import { LookupTracker } from './lookup-tracker.ts'
 import { SlowReplyTracker } from './slow-reply-tracker.ts'

@@ -1,5 +1,4 @@
-import type { LookupFunction } from '../../runtime/dns.ts'
-import { systemLookup } from '../../runtime/dns.ts'
+import { type LookupFunction, systemLookup } from '../../runtime/dns.ts'
 import { isWorkerd } from '../../runtime/is-workerd.ts'
 
 /**

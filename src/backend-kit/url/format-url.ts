@@ -1,4 +1,5 @@
 /** Formats a backend URL for the dashboard and for suggested commands. */
+
 import { MAX_URL_LENGTH, normalizeUrl, parseHostList, splitServerUrl } from './parse-url.ts'
 import { createUrlErrorFactory } from './url-error.ts'
 

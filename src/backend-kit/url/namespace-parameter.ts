@@ -1,7 +1,7 @@
 /** Reads the URL parameter that names a database backend's schema, table or collection. */
+
 import { didYouMean } from '../../util/format.ts'
-import type { QueryParameter } from './parse-url.ts'
-import { getOnlyValue } from './parse-url.ts'
+import { getOnlyValue, type QueryParameter } from './parse-url.ts'
 import type { UrlErrorFactory } from './url-error.ts'
 
 /** The names that a backend accepts for its namespace. */

@@ -1,8 +1,8 @@
 /** Parses server URLs. The standard `URL` class is not used, because it accepts only one host. */
+
 import type { Diagnostic } from '../../contract.ts'
 import { BackendError } from '../../errors/errors.ts'
-import type { UrlErrorFactory } from './url-error.ts'
-import { decodeUrlPart } from './url-error.ts'
+import { decodeUrlPart, type UrlErrorFactory } from './url-error.ts'
 
 /** Leaves room for the certificates and the key in mysql2's parameter `ssl={…}`. */
 export const MAX_URL_LENGTH = 65_536

@@ -2,12 +2,17 @@
  * Rewrites another tool's connection string as a URL, for an error message. Secrets, and parts that
  * are missing or cannot be shown, become placeholders in capitals.
  */
+
 import { escapeControlChars } from '../../util/format.ts'
-import type { ServerKind } from '../backend-definition.ts'
-import { SCHEMES_BY_KIND } from '../backend-definition.ts'
+import { SCHEMES_BY_KIND, type ServerKind } from '../backend-definition.ts'
 import { isPlainText, isPublicParameter } from './format-url.ts'
-import type { QueryParameter } from './parse-url.ts'
-import { isNameQuotable, isSecurityParameter, parseHostList, splitServerUrl } from './parse-url.ts'
+import {
+  isNameQuotable,
+  isSecurityParameter,
+  parseHostList,
+  type QueryParameter,
+  splitServerUrl,
+} from './parse-url.ts'
 import { createUrlErrorFactory } from './url-error.ts'
 
 /** A longer suggestion is replaced with a template. */

@@ -1,4 +1,5 @@
 /** Reports malformed URLs. */
+
 import { BackendError } from '../../errors/errors.ts'
 
 /** Creates the error for a malformed URL from a description of the problem. */

@@ -1,6 +1,5 @@
 /** Checks the connected etcd member for conditions that weaken the locking guarantees. */
-import type { Backend, Diagnostic } from '../../contract.ts'
-import { BackendError } from '../../errors/errors.ts'
+
 import {
   warningDiagnostic,
   errorDiagnostic,
@@ -9,13 +8,14 @@ import {
   okDiagnostic,
 } from '../../backend-kit/diagnostics.ts'
 import { diagnoseWithTrialLock } from '../../backend-kit/trial-lock.ts'
+import type { Backend, Diagnostic } from '../../contract.ts'
+import { BackendError } from '../../errors/errors.ts'
 import { realRuntime } from '../../runtime/runtime.ts'
 import type { EtcdClient } from './grpc/client.ts'
 import { MixedClustersError } from './grpc/cluster-id.ts'
 import { ROOT_ADVICE, STORE_FULL_ADVICE, hasGrpcStatus, isLeaderMissing } from './grpc/errors.ts'
 import type { RpcResponse } from './grpc/rpc.ts'
-import type { KeyLayout } from './queue/keys.ts'
-import { getPrefixRange } from './queue/keys.ts'
+import { getPrefixRange, type KeyLayout } from './queue/keys.ts'
 
 /**
  * The first patch release without known lock-related bugs, by minor version of etcd 3. Older

@@ -5,6 +5,12 @@
  * order of creation (`queue/`). Every result comes from etcd (`grpc/`); watches only tell the client
  * when to poll (`notifications/`).
  */
+
+import { CommandOrdering } from '../../backend-kit/command-ordering.ts'
+import { closedError } from '../../backend-kit/errors.ts'
+import { inspectMany } from '../../backend-kit/inspect-many.ts'
+import { toPages } from '../../backend-kit/to-pages.ts'
+import { throwUnknownCommand } from '../../command.ts'
 import type {
   Backend,
   Command,
@@ -15,26 +21,20 @@ import type {
   QueueSnapshot,
 } from '../../contract.ts'
 import type { Log } from '../../log/log.ts'
-import { closedError } from '../../backend-kit/errors.ts'
-import { throwUnknownCommand } from '../../command.ts'
-import { CommandOrdering } from '../../backend-kit/command-ordering.ts'
 import { LeaseClock } from '../../runtime/lease-clock.ts'
 import { ExpiringSet } from '../../util/expiring-set.ts'
-import { inspectMany } from '../../backend-kit/inspect-many.ts'
-import { toPages } from '../../backend-kit/to-pages.ts'
-import { EtcdClient } from './grpc/client.ts'
 import { checkWritable, diagnose } from './diagnose.ts'
-import { LocalRequests } from './requests/requests.ts'
+import { EtcdClient } from './grpc/client.ts'
 import { toEtcdBackendError } from './grpc/errors.ts'
+import type { KeyRange } from './grpc/rpc.ts'
 import type { KeyPrefixes } from './key-space.ts'
+import { Notifications } from './notifications/notifications.ts'
 import { KeyLayout } from './queue/keys.ts'
 import { EtcdLeases } from './queue/leases.ts'
-import { Notifications } from './notifications/notifications.ts'
 import { Queues } from './queue/queues.ts'
 import { toOwnerId } from './queue/records.ts'
-import type { KeyRange } from './grpc/rpc.ts'
-import type { EtcdOptions } from './url.ts'
-import { ETCD_CLAIM_TIMEOUT_MS } from './url.ts'
+import { LocalRequests } from './requests/requests.ts'
+import { ETCD_CLAIM_TIMEOUT_MS, type EtcdOptions } from './url.ts'
 
 export { EtcdClient } from './grpc/client.ts'
 

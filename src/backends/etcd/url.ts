@@ -8,9 +8,9 @@
  * `keyPrefix` precedes holdfast's own keys. `lockPrefix` and `electionPrefix` are the full prefixes
  * under which other etcd clients keep their locks and elections.
  */
+
 import { resolve } from 'node:path'
-import { escapeControlChars } from '../../util/format.ts'
-import type { UrlErrorFactory } from '../../backend-kit/url/url-error.ts'
+import { readCredentialFile } from '../../backend-kit/read-credential-file.ts'
 import {
   isCertificateCheckSkipped,
   parseHostList,
@@ -18,13 +18,12 @@ import {
   parseQueryParameters,
   splitServerUrl,
 } from '../../backend-kit/url/parse-url.ts'
-import { readCredentialFile } from '../../backend-kit/read-credential-file.ts'
 import { suggestUrl } from '../../backend-kit/url/suggest-url.ts'
-import { createUrlErrorFactory } from '../../backend-kit/url/url-error.ts'
-import type { TlsOptions } from './grpc/connection.ts'
+import { createUrlErrorFactory, type UrlErrorFactory } from '../../backend-kit/url/url-error.ts'
+import { escapeControlChars } from '../../util/format.ts'
 import type { ClientOptions } from './grpc/client.ts'
-import type { KeyPrefixes } from './key-space.ts'
-import { resolveKeySpace } from './key-space.ts'
+import type { TlsOptions } from './grpc/connection.ts'
+import { type KeyPrefixes, resolveKeySpace } from './key-space.ts'
 
 export interface EtcdOptions extends ClientOptions, KeyPrefixes {}
 

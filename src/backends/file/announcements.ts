@@ -4,8 +4,8 @@
  *
  * The first watcher creates the file. It carries no name, so an announcement wakes all watchers.
  */
-import type { FSWatcher } from 'node:fs'
-import { closeSync, constants, watch, writeSync } from 'node:fs'
+
+import { closeSync, constants, type FSWatcher, watch, writeSync } from 'node:fs'
 import { join } from 'node:path'
 import { Watchers } from '../../backend-kit/watchers.ts'
 import { createFile, openFile } from './safe-fs.ts'

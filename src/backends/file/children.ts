@@ -5,13 +5,17 @@
  *
  * Node does not report `spawnSync`, `execSync` or the children of other threads.
  */
+
 import type { ChildProcess } from 'node:child_process'
 import { subscribe, unsubscribe } from 'node:diagnostics_channel'
-import type { Timer } from '../../runtime/runtime.ts'
-import { realRuntime } from '../../runtime/runtime.ts'
 import { nextTick } from '../../runtime/next-tick.ts'
-import type { ProcessIdentity } from './processes.ts'
-import { identifyProcess, identifySelf, selectChildrenWithLiveDescendants } from './processes.ts'
+import { realRuntime, type Timer } from '../../runtime/runtime.ts'
+import {
+  identifyProcess,
+  identifySelf,
+  type ProcessIdentity,
+  selectChildrenWithLiveDescendants,
+} from './processes.ts'
 
 /** Node's diagnostics channel for new children. It publishes before the child has a pid. */
 const CHILD_CREATED_CHANNEL = 'child_process'

@@ -4,10 +4,11 @@
  * CLOCK_MONOTONIC has the same value in every process, but it restarts at each boot, and a Linux
  * time namespace offsets it. A store therefore records which clock its timestamps came from.
  */
+
 import { uptime } from 'node:os'
 import { BackendError } from '../../errors/errors.ts'
-import { readBootId, readTimeNamespace } from '../../runtime/platform.ts'
 import type { ClockReading } from '../../queue/lock-table.ts'
+import { readBootId, readTimeNamespace } from '../../runtime/platform.ts'
 import { readMachineClockMs } from '../../runtime/runtime.ts'
 
 /** Identifies the clock of a store. Two times are comparable only if both fields are equal. */

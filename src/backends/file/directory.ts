@@ -5,6 +5,7 @@
  * a cron job and a shell of the same user exclude each other. There is no fallback if it is
  * unusable, because processes in different directories would not exclude each other.
  */
+
 import {
   chmodSync,
   existsSync,
@@ -17,12 +18,12 @@ import {
 } from 'node:fs'
 import { homedir, userInfo } from 'node:os'
 import { dirname, isAbsolute, join, resolve } from 'node:path'
-import { BackendError } from '../../errors/errors.ts'
 import { getErrorCode } from '../../errors/error-info.ts'
+import { BackendError } from '../../errors/errors.ts'
 import { IS_LINUX, IS_WINDOWS } from '../../runtime/platform.ts'
 import { quoteForShell } from '../../util/shell.ts'
-import { assertNoLink, tryUnlink } from './safe-fs.ts'
 import { FOREIGN_OWNER_ADVICE, UNUSABLE_DIRECTORY_ADVICE, toFileError } from './errors.ts'
+import { assertNoLink, tryUnlink } from './safe-fs.ts'
 
 /** A write takes milliseconds, so a temporary file this old was left by a dead process. */
 export const STALE_TEMP_FILE_AGE_MS = 600_000

@@ -1,8 +1,8 @@
 /** Maps file system errors to backend errors. */
-import type { BackendError } from '../../errors/errors.ts'
-import type { ErrorRule } from '../../backend-kit/error-mapping.ts'
-import { toBackendError } from '../../backend-kit/error-mapping.ts'
+
+import { type ErrorRule, toBackendError } from '../../backend-kit/error-mapping.ts'
 import { getErrorCode } from '../../errors/error-info.ts'
+import type { BackendError } from '../../errors/errors.ts'
 
 /**
  * The advice for an unusable directory, which is typical of a serverless function. Its temporary

@@ -2,16 +2,15 @@
  * Detects the death of the processes that block this instance's requests, and records it in the
  * log, which removes their queue entries.
  */
+
 import type { AcquireResult } from '../../contract.ts'
+import { isOwnerless, type QueueEntry } from '../../queue/lock-table.ts'
 import { realRuntime } from '../../runtime/runtime.ts'
-import type { QueueEntry } from '../../queue/lock-table.ts'
-import { isOwnerless } from '../../queue/lock-table.ts'
-import type { LogOp } from './log-line.ts'
-import { isInstanceId } from './log-line.ts'
-import type { SegmentLog } from './segment-log.ts'
+import { isInstanceId, type LogOp } from './log-line.ts'
 import type { Peers } from './peers.ts'
 import { haveChildrenExited } from './processes.ts'
 import type { Replica } from './replica.ts'
+import type { SegmentLog } from './segment-log.ts'
 
 /** The debounce delay between a queue change and updating the set of watched processes. */
 const PEER_WATCH_DEBOUNCE_MS = 5

@@ -15,7 +15,7 @@
  * the log and its peers' pipes several times a second. If a peer died before opening a pipe, its
  * pid is the only evidence (`processes.ts`).
  */
-import type { Stats } from 'node:fs'
+
 import {
   chmodSync,
   closeSync,
@@ -26,10 +26,12 @@ import {
   openSync,
   readdirSync,
   renameSync,
+  type Stats,
 } from 'node:fs'
-import type { Server, Socket } from 'node:net'
-import { connect, createServer } from 'node:net'
+import { connect, createServer, type Server, type Socket } from 'node:net'
 import { basename, dirname, join } from 'node:path'
+import { toPages } from '../../backend-kit/to-pages.ts'
+import { getErrorCode } from '../../errors/error-info.ts'
 import { BackendError, StoreRemovedError } from '../../errors/errors.ts'
 import {
   DEAD_SOCKET_ERROR_CODE,
@@ -37,12 +39,9 @@ import {
   IS_WINDOWS,
   resolveSocketPath,
 } from '../../runtime/platform.ts'
-import { toPages } from '../../backend-kit/to-pages.ts'
-import { getErrorCode } from '../../errors/error-info.ts'
-import type { Timer } from '../../runtime/runtime.ts'
-import { realRuntime } from '../../runtime/runtime.ts'
-import { assertNoLink, createFile, MAX_OPEN_FILES, NO_FOLLOW_FLAGS, tryUnlink } from './safe-fs.ts'
+import { realRuntime, type Timer } from '../../runtime/runtime.ts'
 import { hasPipeReader, openPipe } from './pipe.ts'
+import { assertNoLink, createFile, MAX_OPEN_FILES, NO_FOLLOW_FLAGS, tryUnlink } from './safe-fs.ts'
 
 /** If a store has more sockets than this, a process that opens it removes those of dead peers. */
 const CLEANUP_SOCKET_THRESHOLD = 16

@@ -5,6 +5,7 @@
  * A process keeps its pipe open until it exits, even while paused, and a child can inherit it. A
  * non-blocking open for writing fails if the pipe has no reader, including across containers.
  */
+
 import { closeSync, constants, openSync, renameSync } from 'node:fs'
 import { getErrorCode } from '../../errors/error-info.ts'
 import { NO_FOLLOW_FLAGS, tryUnlink } from './safe-fs.ts'

@@ -5,15 +5,16 @@
  * hidden or foreign `/proc`, a sandbox that denies the call, or an unsupported system. Windows is
  * unsupported because it kills `cmd.exe` with its parent and leaves no trace of what that started.
  */
-import type { ProcessStat } from '../../runtime/procfs.ts'
+
+import { getErrorCode } from '../../errors/error-info.ts'
+import { IS_LINUX } from '../../runtime/platform.ts'
 import {
   listPids,
+  type ProcessStat,
   readExecutablePath,
   readPidNamespace,
   readProcessStat,
 } from '../../runtime/procfs.ts'
-import { getErrorCode } from '../../errors/error-info.ts'
-import { IS_LINUX } from '../../runtime/platform.ts'
 
 export interface ProcessIdentity {
   readonly pid: number

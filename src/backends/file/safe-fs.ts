@@ -7,8 +7,16 @@
  * Node has no `openat` or `unlinkat`, so a member can still swap a directory between its check and
  * its use, or a new entry before its `chmod`. SECURITY.md says that users must trust the group.
  */
-import type { Stats } from 'node:fs'
-import { closeSync, constants, fchmodSync, fstatSync, openSync, unlinkSync } from 'node:fs'
+
+import {
+  closeSync,
+  constants,
+  fchmodSync,
+  fstatSync,
+  openSync,
+  type Stats,
+  unlinkSync,
+} from 'node:fs'
 import { BackendError } from '../../errors/errors.ts'
 import { FOREIGN_ENTRY_ADVICE } from './errors.ts'
 

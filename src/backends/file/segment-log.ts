@@ -23,6 +23,7 @@
  *   s/INSTANCE        the socket of a backend instance
  *   tmp.*             a segment that is being created
  */
+
 import {
   closeSync,
   constants,
@@ -36,27 +37,24 @@ import {
   writeSync,
 } from 'node:fs'
 import { join } from 'node:path'
-import type { BackendErrorCode } from '../../errors/errors.ts'
-import { BackendError, StoreRemovedError } from '../../errors/errors.ts'
 import { versionError } from '../../backend-kit/errors.ts'
-import type { ClockReading } from '../../queue/lock-table.ts'
-import { isOwnerless } from '../../queue/lock-table.ts'
-import { NO_BOOT_ID, syncDirectoryEntry } from '../../runtime/platform.ts'
 import { getErrorCode } from '../../errors/error-info.ts'
+import { BackendError, type BackendErrorCode, StoreRemovedError } from '../../errors/errors.ts'
+import { type ClockReading, isOwnerless } from '../../queue/lock-table.ts'
+import { NO_BOOT_ID, syncDirectoryEntry } from '../../runtime/platform.ts'
 import type { ClockIdentity, FileClock } from './clock.ts'
-import type { FileModes } from './directory.ts'
-import { STALE_TEMP_FILE_AGE_MS } from './directory.ts'
-import { createFile, openFile, tryUnlink } from './safe-fs.ts'
-import type { LogLine, LogOp } from './log-line.ts'
+import { type FileModes, STALE_TEMP_FILE_AGE_MS } from './directory.ts'
 import {
-  decodeLine,
   decodeChecksummed,
-  forEachLine,
-  encodeLine,
+  decodeLine,
   encodeChecksummed,
+  encodeLine,
+  forEachLine,
+  type LogLine,
+  type LogOp,
 } from './log-line.ts'
-import type { ReplicaState, OpResult } from './replica.ts'
-import { Replica } from './replica.ts'
+import { type OpResult, Replica, type ReplicaState } from './replica.ts'
+import { createFile, openFile, tryUnlink } from './safe-fs.ts'
 
 /**
  * The version of the line and state format. It must also change when the rules of the lock table

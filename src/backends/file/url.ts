@@ -1,4 +1,5 @@
 /** Parses `file:` URLs. */
+
 import { decodeUrlPart, createUrlErrorFactory } from '../../backend-kit/url/url-error.ts'
 import { IS_WINDOWS } from '../../runtime/platform.ts'
 

@@ -4,8 +4,7 @@ import http from 'node:http'
 import https from 'node:https'
 import { json, text } from 'node:stream/consumers'
 import { setTimeout as sleep } from 'node:timers/promises'
-import type { BackendError } from '../../entry-points/store.ts'
-import { classifyError } from '../../entry-points/store.ts'
+import { type BackendError, classifyError } from '../../entry-points/store.ts'
 import type { Credentials } from './kubeconfig.ts'
 
 /** The server ends each watch after this long, so a longer silence means a dead connection. */

@@ -1,4 +1,5 @@
 /** Finds the cluster, the user and the namespace by kubectl's rules, in client-go's `clientcmd`. */
+
 import { existsSync, readFileSync, statSync } from 'node:fs'
 import { isIPv6 } from 'node:net'
 import { delimiter, dirname, join, resolve } from 'node:path'

@@ -1,9 +1,9 @@
 /** The target of `connect`, and the address and the credentials that it supplies for a request. */
+
 import type { RequestOptions } from 'node:https'
 import { BackendError } from '../../entry-points/store.ts'
 import { configError } from './config-error.ts'
-import type { KubeConfigLike } from './load-config.ts'
-import { loadConfig } from './load-config.ts'
+import { type KubeConfigLike, loadConfig } from './load-config.ts'
 
 /** The name of a namespace is a DNS label (RFC 1123). */
 const URL_PATTERN = /^kubernetes:(?:\/\/([a-z\d](?:[a-z\d-]{0,61}[a-z\d])?)?\/?)?$/

@@ -1,4 +1,5 @@
 /** The stored format: a Lease with an empty `spec`, and a document in its annotations. */
+
 import { createHash } from 'node:crypto'
 import type { ApiClient, ApiReply } from './api-client.ts'
 

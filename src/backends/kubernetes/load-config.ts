@@ -1,13 +1,11 @@
 /** The only use of `@kubernetes/client-node`, which parses YAML, runs plugins and sets up TLS. */
+
 import { existsSync } from 'node:fs'
 import type { OutgoingHttpHeaders } from 'node:http'
-import type { SecureContextOptions } from 'node:tls'
-import { createSecureContext } from 'node:tls'
-import type { CredentialKind } from '../../backend-kit/read-credential-file.ts'
-import { readCredentialFile } from '../../backend-kit/read-credential-file.ts'
+import { createSecureContext, type SecureContextOptions } from 'node:tls'
+import { type CredentialKind, readCredentialFile } from '../../backend-kit/read-credential-file.ts'
 import { configError } from './config-error.ts'
-import type { Context, KubeconfigParser, User } from './find-context.ts'
-import { findContext } from './find-context.ts'
+import { type Context, findContext, type KubeconfigParser, type User } from './find-context.ts'
 
 /** Tokens and certificates are rotated, but parsing them for each request would slow it down. */
 const FILE_CACHE_MS = 10_000

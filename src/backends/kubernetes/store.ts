@@ -1,13 +1,25 @@
 import { createInterface } from 'node:readline'
 import { setTimeout as sleep } from 'node:timers/promises'
-import type { Diagnostic, ReadResult, Store, WriteRequest } from '../../entry-points/store.ts'
-import { BackendError, createWatch } from '../../entry-points/store.ts'
+import {
+  BackendError,
+  createWatch,
+  type Diagnostic,
+  type ReadResult,
+  type Store,
+  type WriteRequest,
+} from '../../entry-points/store.ts'
 import { ApiClient, WATCH_DURATION_MS } from './api-client.ts'
 import { cleanUpNextPage, startsCleanup } from './cleanup.ts'
-import type { KubernetesTarget } from './kubeconfig.ts'
-import { Credentials } from './kubeconfig.ts'
-import type { Lease } from './lease.ts'
-import { DELETE_AT, LEASES, RETENTION_MS, getDocumentName, listPage, toLeaseName } from './lease.ts'
+import { Credentials, type KubernetesTarget } from './kubeconfig.ts'
+import {
+  DELETE_AT,
+  getDocumentName,
+  type Lease,
+  LEASES,
+  listPage,
+  RETENTION_MS,
+  toLeaseName,
+} from './lease.ts'
 
 /** The `Date` header has whole seconds, and the clocks of API servers may differ by another one. */
 const MAX_CLOCK_SKEW_MS = 2000

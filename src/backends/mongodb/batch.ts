@@ -5,6 +5,7 @@
  * statements have failed. So the condition is not in the filter: each statement is an upsert, which
  * always applies, and its pipeline raises an error if the condition is false.
  */
+
 import type { Db, Document } from 'mongodb'
 import type { WriteRequest } from '../../store/store.ts'
 

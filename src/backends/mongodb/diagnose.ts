@@ -1,10 +1,11 @@
 /** Checks whether the locks on a MongoDB deployment survive the failure of a server. */
-import type { Diagnostic } from '../../contract.ts'
+
 import {
   warningDiagnostic,
   namespaceDiagnostic,
   okDiagnostic,
 } from '../../backend-kit/diagnostics.ts'
+import type { Diagnostic } from '../../contract.ts'
 
 /** The fields of the `hello` reply that describe the deployment. */
 export interface Topology {

@@ -1,4 +1,5 @@
 /** The only code that uses undocumented members of the MongoDB driver. */
+
 import type { MongoClient, MongoClientOptions } from 'mongodb'
 import { BackendError } from '../../errors/errors.ts'
 

@@ -1,8 +1,8 @@
 /** Translates the errors of the MongoDB driver into those of the contract. */
-import type { BackendError } from '../../errors/errors.ts'
+
+import { type ErrorRule, toBackendError } from '../../backend-kit/error-mapping.ts'
 import { getErrorMessage } from '../../errors/error-info.ts'
-import type { ErrorRule } from '../../backend-kit/error-mapping.ts'
-import { toBackendError } from '../../backend-kit/error-mapping.ts'
+import type { BackendError } from '../../errors/errors.ts'
 
 export const MAX_TIME_EXPIRED = 50
 export const AUTHENTICATION_FAILED = 18

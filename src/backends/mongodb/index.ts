@@ -7,6 +7,7 @@
  * former primary can serve stale reads until it steps down. A write that follows one fails, and a
  * final result without a write is confirmed with the read concern `linearizable`.
  */
+
 import type {
   Collection,
   Db,
@@ -16,35 +17,39 @@ import type {
   ServerDescription,
   TopologyDescriptionChangedEvent,
 } from 'mongodb'
-import { loadMongoDriver } from './load-driver.ts'
-import type { Backend, Diagnostic } from '../../contract.ts'
-import { REQUEST_TIMEOUT_MS } from '../../contract.ts'
-import { BackendError } from '../../errors/errors.ts'
-import { closedError } from '../../backend-kit/errors.ts'
-import type { ConnectionFactory } from '../../backend-kit/connection/connection-manager.ts'
 import {
+  type ConnectionFactory,
   ConnectionManager,
   SETUP_TIMEOUT_MS,
 } from '../../backend-kit/connection/connection-manager.ts'
 import type { LookupTracker } from '../../backend-kit/connection/lookup-tracker.ts'
+import { closedError } from '../../backend-kit/errors.ts'
+import { type Backend, type Diagnostic, REQUEST_TIMEOUT_MS } from '../../contract.ts'
 import { getErrorCode } from '../../errors/error-info.ts'
-import { StallAwareTimerQueue } from '../../runtime/timeout-clock.ts'
-import { realRuntime } from '../../runtime/runtime.ts'
+import { BackendError } from '../../errors/errors.ts'
 import type { Log } from '../../log/log.ts'
 import { nextLoopIteration } from '../../runtime/next-tick.ts'
+import { realRuntime } from '../../runtime/runtime.ts'
+import { StallAwareTimerQueue } from '../../runtime/timeout-clock.ts'
 import { CasBackend } from '../../store/backend.ts'
 import { RequestBatcher } from '../../store/batch.ts'
 import { InterruptedBatchError } from '../../store/interrupted-batch-error.ts'
-import type { ChangeListener, PooledStore, SummaryUpdate } from '../../store/pooled-store.ts'
-import { MAX_ATTACHED_VALUE_LENGTH } from '../../store/pooled-store.ts'
+import { listUnexpired, type ScannedName } from '../../store/list-unexpired.ts'
+import {
+  type ChangeListener,
+  MAX_ATTACHED_VALUE_LENGTH,
+  type PooledStore,
+  type SummaryUpdate,
+} from '../../store/pooled-store.ts'
 import { withReplyTimeout } from '../../store/request-tracker.ts'
-import type { ScannedName } from '../../store/list-unexpired.ts'
-import { listUnexpired } from '../../store/list-unexpired.ts'
-import type { WriteRequest, ReadResult, Store } from '../../store/store.ts'
-import { MAX_CLOCK_SKEW_MS } from '../../store/store.ts'
+import {
+  MAX_CLOCK_SKEW_MS,
+  type ReadResult,
+  type Store,
+  type WriteRequest,
+} from '../../store/store.ts'
 import { BatchWriter, DUPLICATE_KEY, toWriteConcernTimeoutMs } from './batch.ts'
-import type { Topology } from './diagnose.ts'
-import { diagnose } from './diagnose.ts'
+import { diagnose, type Topology } from './diagnose.ts'
 import { copyClient, getTopology } from './driver-internals.ts'
 import {
   AUTHENTICATION_FAILED,
@@ -55,6 +60,7 @@ import {
   isUnsupportedOptionError,
   toMongoError,
 } from './errors.ts'
+import { loadMongoDriver } from './load-driver.ts'
 import { readTlsFiles } from './read-tls-files.ts'
 import { DEFAULT_COLLECTION, getVerificationOptions } from './url.ts'
 

@@ -1,7 +1,7 @@
 /** Validates a MongoDB URL before the driver parses it. */
-import type { NameRule } from '../../backend-kit/url/namespace-parameter.ts'
-import { getNamespaceParameter } from '../../backend-kit/url/namespace-parameter.ts'
-import type { UrlErrorFactory } from '../../backend-kit/url/url-error.ts'
+
+import { checkCredentialPath } from '../../backend-kit/read-credential-file.ts'
+import { getNamespaceParameter, type NameRule } from '../../backend-kit/url/namespace-parameter.ts'
 import {
   getOnlyValue,
   isSecurityParameter,
@@ -9,8 +9,7 @@ import {
   splitQuery,
   splitServerUrl,
 } from '../../backend-kit/url/parse-url.ts'
-import { checkCredentialPath } from '../../backend-kit/read-credential-file.ts'
-import { createUrlErrorFactory } from '../../backend-kit/url/url-error.ts'
+import { createUrlErrorFactory, type UrlErrorFactory } from '../../backend-kit/url/url-error.ts'
 
 /** The driver rejects the names that it does not know. They depend on its version. */
 const SECURITY_SYNTAX = { names: /^\w{1,64}$/, example: '?tls=true' }

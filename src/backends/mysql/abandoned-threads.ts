@@ -1,6 +1,5 @@
 import { realRuntime } from '../../runtime/runtime.ts'
-import type { ConnectionPool, RunningStatement } from './pool.ts'
-import { MAX_CONNECTIONS } from './pool.ts'
+import { type ConnectionPool, MAX_CONNECTIONS, type RunningStatement } from './pool.ts'
 
 const CHECK_INTERVAL_MS = 200
 /** Every account can see its own threads, without the privilege `PROCESS`. */

@@ -1,12 +1,14 @@
 /** Reads and writes the rows of several lock names with one statement. */
+
 import type { ResultSetHeader, RowDataPacket } from 'mysql2/promise'
 import { BackendError } from '../../errors/errors.ts'
 import type { ReadResult, WriteRequest } from '../../store/store.ts'
 import { IDENTIFY_SERVER_SQL, isBatchingVersion } from './batch-support.ts'
 import type { ConnectionPool } from './pool.ts'
-import type { AllowedServers, ReadRow } from './statements.ts'
 import {
+  type AllowedServers,
   decodeWrittenMask,
+  type ReadRow,
   toBatchInsert,
   toBatchReadSql,
   toBatchUpdate,

@@ -1,8 +1,8 @@
+import { createSerialExecutor } from '../../backend-kit/serial-executor.ts'
+import { getErrorCode } from '../../errors/error-info.ts'
 import { BackendError } from '../../errors/errors.ts'
 import { realRuntime } from '../../runtime/runtime.ts'
-import { getErrorCode } from '../../errors/error-info.ts'
 import { ExpiringSet } from '../../util/expiring-set.ts'
-import { createSerialExecutor } from '../../backend-kit/serial-executor.ts'
 import { LOCK_WAIT_TIMEOUT_SECONDS } from './pool.ts'
 
 /** How long a row counts as blocked after a lock wait timeout, unless a statement on it succeeds. */

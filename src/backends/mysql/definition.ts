@@ -1,10 +1,8 @@
-import type { BackendDefinition } from '../../backend-kit/backend-definition.ts'
-import { poolRequiredError } from '../../backend-kit/backend-definition.ts'
-import { CAS_CLAIM_TIMEOUT_MS } from '../../store/claim-timeout.ts'
+import { type BackendDefinition, poolRequiredError } from '../../backend-kit/backend-definition.ts'
 import { LazyBackend } from '../../backend-kit/lazy-backend.ts'
 import { diagnoseCertificateCheck } from '../../backend-kit/url/parse-url.ts'
-import type { MysqlPool } from './url.ts'
-import { parseMysqlUrl } from './url.ts'
+import { CAS_CLAIM_TIMEOUT_MS } from '../../store/claim-timeout.ts'
+import { type MysqlPool, parseMysqlUrl } from './url.ts'
 
 const POLICY = { claimTimeoutMs: CAS_CLAIM_TIMEOUT_MS }
 

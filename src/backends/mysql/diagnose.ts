@@ -1,15 +1,15 @@
 /** Checks a MySQL or MariaDB server for settings that weaken the locking guarantees. */
+
 import type { PoolOptions } from 'mysql2'
-import type { Diagnostic } from '../../contract.ts'
 import {
   warningDiagnostic,
   errorDiagnostic,
   namespaceDiagnostic,
   okDiagnostic,
 } from '../../backend-kit/diagnostics.ts'
+import type { Diagnostic } from '../../contract.ts'
 import { READ_ONLY_MESSAGE, diagnoseReplication } from './replication.ts'
-import type { Query } from './table.ts'
-import { formatSharedDatabaseWarning, hasOtherTables } from './table.ts'
+import { formatSharedDatabaseWarning, hasOtherTables, type Query } from './table.ts'
 
 const SHOW_SETTINGS_SQL = `SHOW GLOBAL VARIABLES
   WHERE Variable_name IN ('version', 'read_only', 'innodb_flush_log_at_trx_commit')`

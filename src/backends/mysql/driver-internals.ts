@@ -1,4 +1,5 @@
 /** The only code that uses undocumented members of mysql2. */
+
 import type { Socket } from 'node:net'
 import type { PoolOptions } from 'mysql2'
 import { BackendError } from '../../errors/errors.ts'

@@ -1,8 +1,8 @@
 /** Classifies the errors of MySQL, MariaDB and their proxies. */
-import type { BackendError } from '../../errors/errors.ts'
+
+import { type ErrorRule, toBackendError } from '../../backend-kit/error-mapping.ts'
 import { getErrorCode } from '../../errors/error-info.ts'
-import type { ErrorRule } from '../../backend-kit/error-mapping.ts'
-import { toBackendError } from '../../backend-kit/error-mapping.ts'
+import type { BackendError } from '../../errors/errors.ts'
 import { READ_ONLY_MESSAGE } from './replication.ts'
 import { DEFAULT_TABLE } from './url.ts'
 

@@ -1,6 +1,7 @@
 /** Detects Galera settings with which two nodes can grant the same lock. */
-import { BackendError } from '../../errors/errors.ts'
+
 import { getErrorCode } from '../../errors/error-info.ts'
+import { BackendError } from '../../errors/errors.ts'
 import { realRuntime } from '../../runtime/runtime.ts'
 import type { Query } from './table.ts'
 

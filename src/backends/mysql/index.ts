@@ -6,25 +6,32 @@
  * lock or transaction stays open, and no lock is tied to a connection. The retry loop is in
  * `store/queue-document.ts`; the SQL is in `statements.ts`.
  */
+
 import type { PoolOptions, ResultSetHeader, RowDataPacket } from 'mysql2/promise'
-import type { Backend, Diagnostic, NewServerEvent } from '../../contract.ts'
-import { REQUEST_TIMEOUT_MS } from '../../contract.ts'
-import { BackendError } from '../../errors/errors.ts'
-import { closedError } from '../../backend-kit/errors.ts'
 import { ConnectionManager } from '../../backend-kit/connection/connection-manager.ts'
 import type { LookupTracker } from '../../backend-kit/connection/lookup-tracker.ts'
+import { closedError } from '../../backend-kit/errors.ts'
+import {
+  type Backend,
+  type Diagnostic,
+  type NewServerEvent,
+  REQUEST_TIMEOUT_MS,
+} from '../../contract.ts'
 import { getErrorCode } from '../../errors/error-info.ts'
+import { BackendError } from '../../errors/errors.ts'
 import { Log } from '../../log/log.ts'
-import { realRuntime } from '../../runtime/runtime.ts'
 import { nextLoopIteration } from '../../runtime/next-tick.ts'
+import { realRuntime } from '../../runtime/runtime.ts'
 import { CasBackend } from '../../store/backend.ts'
 import { RequestBatcher } from '../../store/batch.ts'
-import type { PoolActivity, PooledStore, SummaryUpdate } from '../../store/pooled-store.ts'
-import { MAX_ATTACHED_VALUE_LENGTH } from '../../store/pooled-store.ts'
-import type { ScannedName } from '../../store/list-unexpired.ts'
-import { listUnexpired } from '../../store/list-unexpired.ts'
-import type { WriteRequest, ReadResult } from '../../store/store.ts'
-import { MAX_CLOCK_SKEW_MS } from '../../store/store.ts'
+import { listUnexpired, type ScannedName } from '../../store/list-unexpired.ts'
+import {
+  MAX_ATTACHED_VALUE_LENGTH,
+  type PoolActivity,
+  type PooledStore,
+  type SummaryUpdate,
+} from '../../store/pooled-store.ts'
+import { MAX_CLOCK_SKEW_MS, type ReadResult, type WriteRequest } from '../../store/store.ts'
 import { AbandonedThreads } from './abandoned-threads.ts'
 import { BatchExecutor } from './batch.ts'
 import { BlockedRows, isLockWaitTimeout } from './blocked-rows.ts'
@@ -39,30 +46,29 @@ import {
 } from './errors.ts'
 import { assertGaleraIsSafe } from './galera.ts'
 import { NewServerDetector } from './new-server-detector.ts'
-import type { SessionSetting, Statement } from './pool.ts'
-import { ConnectionPool, MAX_CONNECTIONS } from './pool.ts'
+import { ConnectionPool, MAX_CONNECTIONS, type SessionSetting, type Statement } from './pool.ts'
 import { READ_ONLY_MESSAGE, assertLocksAreReplicated } from './replication.ts'
-import type { AllowedServers, ReadRow, ServerRow } from './statements.ts'
 import {
+  type AllowedServers,
+  type ReadRow,
+  type ServerRow,
   toReadResult,
   toReadServerSql,
   toReadSql,
   toWriteStatement,
   wrapSqlToFailIfKilled,
 } from './statements.ts'
-import type { Query } from './table.ts'
 import {
-  NO_TABLE_ERROR_CODE,
   assertOwnTable,
   formatCreateTable,
   formatSharedDatabaseWarning,
   formatTable,
   hasOtherTables,
+  NO_TABLE_ERROR_CODE,
+  type Query,
 } from './table.ts'
-import type { Topology } from './topology.ts'
-import { readTopology } from './topology.ts'
-import type { MysqlLocation, MysqlPool } from './url.ts'
-import { DEFAULT_TABLE } from './url.ts'
+import { readTopology, type Topology } from './topology.ts'
+import { DEFAULT_TABLE, type MysqlLocation, type MysqlPool } from './url.ts'
 
 export { formatCreateTable } from './table.ts'
 

@@ -1,4 +1,5 @@
 /** Loads the driver. See `../../backend-kit/load-driver.ts` for the rule about `import()`. */
+
 import type * as mysql2 from 'mysql2'
 import { createLoadError } from '../../backend-kit/load-driver.ts'
 

@@ -5,11 +5,10 @@
  * the marker and the server that answers. If the two differ, that server is new. Every write is
  * conditional on a server that a read has shown, because a proxy can switch servers at any time.
  */
-import type { NewServerEvent } from '../../contract.ts'
-import { LOCK_DELAY_MS } from '../../contract.ts'
+
 import { createSerialExecutor } from '../../backend-kit/serial-executor.ts'
-import type { ServerRow } from './statements.ts'
-import { STARTED_AFTER_SQL, toMarkerWrite } from './statements.ts'
+import { LOCK_DELAY_MS, type NewServerEvent } from '../../contract.ts'
+import { type ServerRow, STARTED_AFTER_SQL, toMarkerWrite } from './statements.ts'
 import type { Query } from './table.ts'
 import type { Topology } from './topology.ts'
 

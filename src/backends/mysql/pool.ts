@@ -3,22 +3,24 @@
  * connection that becomes free, so a slow or refused new connection delays no statement. It also
  * opens no connection after it was abandoned.
  */
+
 import { once } from 'node:events'
-import type { Socket } from 'node:net'
-import { connect } from 'node:net'
+import { connect, type Socket } from 'node:net'
 import type { Connection, PoolOptions, QueryError } from 'mysql2'
-import type { PendingOperation } from '../../contract.ts'
-import { realRuntime } from '../../runtime/runtime.ts'
-import type { BackendError } from '../../errors/errors.ts'
 import { catchParserErrors } from '../../backend-kit/connection/catch-parser-errors.ts'
-import type { AddressOptions } from '../../backend-kit/connection/connect-to-host.ts'
-import { openFirstAddress } from '../../backend-kit/connection/connect-to-host.ts'
+import {
+  type AddressOptions,
+  openFirstAddress,
+} from '../../backend-kit/connection/connect-to-host.ts'
 import {
   SERVER_SOCKET_OPTIONS,
   SETUP_TIMEOUT_MS,
   TCP_KEEP_ALIVE_MS,
 } from '../../backend-kit/connection/connection-manager.ts'
 import type { LookupTracker } from '../../backend-kit/connection/lookup-tracker.ts'
+import type { PendingOperation } from '../../contract.ts'
+import type { BackendError } from '../../errors/errors.ts'
+import { realRuntime } from '../../runtime/runtime.ts'
 import { getCurrentSocket } from './driver-internals.ts'
 import { loadMysqlDriver } from './load-driver.ts'
 

@@ -1,8 +1,9 @@
 /** Detects replication settings with which locks do not reach the other servers. */
-import type { Diagnostic } from '../../contract.ts'
-import { BackendError } from '../../errors/errors.ts'
-import { getErrorCode } from '../../errors/error-info.ts'
+
 import { warningDiagnostic, errorDiagnostic } from '../../backend-kit/diagnostics.ts'
+import type { Diagnostic } from '../../contract.ts'
+import { getErrorCode } from '../../errors/error-info.ts'
+import { BackendError } from '../../errors/errors.ts'
 import type { Query } from './table.ts'
 
 type Row = Readonly<Record<string, unknown>>

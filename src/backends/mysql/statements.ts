@@ -2,6 +2,7 @@
  * The statements that read and write the rows of locks, one at a time or in batches. Each `table`
  * is the result of `formatTable`.
  */
+
 import type { ReadResult, WriteRequest } from '../../store/store.ts'
 
 type SqlWithValues = [sql: string, values: unknown[]]

@@ -1,6 +1,7 @@
 /** The table that stores the locks. */
-import { BackendError } from '../../errors/errors.ts'
+
 import { getErrorCode } from '../../errors/error-info.ts'
+import { BackendError } from '../../errors/errors.ts'
 import type { ConnectionPool } from './pool.ts'
 import { DEFAULT_TABLE } from './url.ts'
 

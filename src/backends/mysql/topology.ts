@@ -1,4 +1,5 @@
 /** Finds out from a server's settings whether it stands alone, or is a node of a cluster. */
+
 import type { BackendError } from '../../errors/errors.ts'
 import { isUnshardedVersion } from './batch-support.ts'
 import type { SessionSetting } from './pool.ts'

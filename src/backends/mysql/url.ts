@@ -1,15 +1,14 @@
 /** Parses MySQL and MariaDB URLs, and declares the pool type without importing mysql2. */
-import type { NameRule } from '../../backend-kit/url/namespace-parameter.ts'
-import { getNamespaceParameter } from '../../backend-kit/url/namespace-parameter.ts'
+
+import { type CredentialKind, readCredentialFile } from '../../backend-kit/read-credential-file.ts'
+import { getNamespaceParameter, type NameRule } from '../../backend-kit/url/namespace-parameter.ts'
 import {
   getOnlyValue,
   parseHostList,
+  type QueryParameter,
   splitQuery,
   splitServerUrl,
 } from '../../backend-kit/url/parse-url.ts'
-import type { CredentialKind } from '../../backend-kit/read-credential-file.ts'
-import { readCredentialFile } from '../../backend-kit/read-credential-file.ts'
-import type { QueryParameter } from '../../backend-kit/url/parse-url.ts'
 import { suggestUrl } from '../../backend-kit/url/suggest-url.ts'
 import { decodeUrlPart, createUrlErrorFactory } from '../../backend-kit/url/url-error.ts'
 import { isObject } from '../../validation/validate.ts'

@@ -1,6 +1,7 @@
 /** Finds the schemas that the application's URL or client names, without loading the backend. */
-import { describeValue } from '../../util/format.ts'
+
 import type { ApplicationNamespace } from '../../backend-kit/application-namespace.ts'
+import { describeValue } from '../../util/format.ts'
 import type { PostgresLike } from './client.ts'
 import type { PgInternals } from './connection.ts'
 import type { PostgresJsInternals } from './postgres-js.ts'

@@ -1,6 +1,7 @@
 /** Structural types of the supported PostgreSQL drivers, and of the backend's own connection. */
-import type { Address } from '../../backend-kit/url/parse-url.ts'
+
 import type { LookupTracker } from '../../backend-kit/connection/lookup-tracker.ts'
+import type { Address } from '../../backend-kit/url/parse-url.ts'
 import type { PgSettings } from './url.ts'
 
 /** The options for one connection attempt to one server, named as in `pg`. */

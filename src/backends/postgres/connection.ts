@@ -4,28 +4,29 @@
  * The application's connections are never borrowed. In a busy pool, renewals would wait behind long
  * queries, and inside an open transaction, a lock would be invisible until the commit.
  */
+
 import { Socket } from 'node:net'
-import type { PostgresDriverModule } from './load-driver.ts'
-import { loadPostgresDriver } from './load-driver.ts'
-import { REQUEST_TIMEOUT_MS } from '../../contract.ts'
-import { BackendError } from '../../errors/errors.ts'
-import type { DriverSocket } from '../../backend-kit/connection/catch-parser-errors.ts'
-import { readCredentialFile } from '../../backend-kit/read-credential-file.ts'
-import { catchParserErrors } from '../../backend-kit/connection/catch-parser-errors.ts'
+import {
+  catchParserErrors,
+  type DriverSocket,
+} from '../../backend-kit/connection/catch-parser-errors.ts'
 import { connectToFirst } from '../../backend-kit/connection/connect-to-first.ts'
-import type { AddressOptions } from '../../backend-kit/connection/connect-to-host.ts'
-import { openFirstAddress } from '../../backend-kit/connection/connect-to-host.ts'
-import type { Address } from '../../backend-kit/url/parse-url.ts'
+import {
+  type AddressOptions,
+  openFirstAddress,
+} from '../../backend-kit/connection/connect-to-host.ts'
 import {
   TCP_KEEP_ALIVE_MS,
   SERVER_SOCKET_OPTIONS,
 } from '../../backend-kit/connection/connection-manager.ts'
+import { readCredentialFile } from '../../backend-kit/read-credential-file.ts'
+import { createSerialExecutor } from '../../backend-kit/serial-executor.ts'
+import type { Address } from '../../backend-kit/url/parse-url.ts'
+import { REQUEST_TIMEOUT_MS } from '../../contract.ts'
 import { getErrorCode, getErrorMessage } from '../../errors/error-info.ts'
+import { BackendError } from '../../errors/errors.ts'
 import { isWorkerd } from '../../runtime/is-workerd.ts'
 import { realRuntime } from '../../runtime/runtime.ts'
-import { createSerialExecutor } from '../../backend-kit/serial-executor.ts'
-import type { PasswordLookup } from './pgpass.ts'
-import { findPassword } from './pgpass.ts'
 import type {
   Connection,
   ConnectionEvents,
@@ -35,6 +36,8 @@ import type {
   PostgresLike,
 } from './client.ts'
 import { UNCONFIRMED_COMMIT_MESSAGE, explainLoginError, toPostgresBackendError } from './errors.ts'
+import { loadPostgresDriver, type PostgresDriverModule } from './load-driver.ts'
+import { findPassword, type PasswordLookup } from './pgpass.ts'
 import { openPostgresJs, readPostgresJsLocation } from './postgres-js.ts'
 import { assertWritable, isReadOnlyError } from './primary.ts'
 import type { PostgresLocation } from './url.ts'

@@ -1,4 +1,5 @@
 /** Locates the files in the user's home directory that `psql` reads without being told to. */
+
 import { existsSync } from 'node:fs'
 import { homedir } from 'node:os'
 import { join } from 'node:path'

@@ -1,6 +1,5 @@
 import { checkApplicationNamespace } from '../../backend-kit/application-namespace.ts'
-import type { BackendDefinition } from '../../backend-kit/backend-definition.ts'
-import { poolRequiredError } from '../../backend-kit/backend-definition.ts'
+import { type BackendDefinition, poolRequiredError } from '../../backend-kit/backend-definition.ts'
 import { LazyBackend } from '../../backend-kit/lazy-backend.ts'
 import { diagnoseCertificateCheck } from '../../backend-kit/url/parse-url.ts'
 import { findApplicationSchema } from './application-schema.ts'

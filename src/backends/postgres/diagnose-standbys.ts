@@ -1,6 +1,7 @@
 /** Checks whether a primary's commits wait for the right standbys. */
-import type { Diagnostic } from '../../contract.ts'
+
 import { errorDiagnostic, warningDiagnostic } from '../../backend-kit/diagnostics.ts'
+import type { Diagnostic } from '../../contract.ts'
 
 /** A session that receives the write-ahead log. Only a standby can take over from the primary. */
 export interface WalReceiver {

@@ -1,5 +1,5 @@
 /** Checks a PostgreSQL server for settings that weaken the locking guarantees. */
-import type { Backend, Diagnostic } from '../../contract.ts'
+
 import {
   warningDiagnostic,
   errorDiagnostic,
@@ -8,10 +8,10 @@ import {
   okDiagnostic,
 } from '../../backend-kit/diagnostics.ts'
 import { diagnoseWithTrialLock } from '../../backend-kit/trial-lock.ts'
+import type { Backend, Diagnostic } from '../../contract.ts'
 import { realRuntime } from '../../runtime/runtime.ts'
 import type { ResultRow } from './client.ts'
-import type { WalReceiver } from './diagnose-standbys.ts'
-import { WAL_RECEIVERS_SQL, diagnoseStandbys } from './diagnose-standbys.ts'
+import { diagnoseStandbys, WAL_RECEIVERS_SQL, type WalReceiver } from './diagnose-standbys.ts'
 import { READ_ONLY_ADVICE, UTF8_DATABASE_ADVICE } from './errors.ts'
 import { formatEntryFunctions } from './install.ts'
 import { ISOLATION_ADVICE } from './isolation.ts'

@@ -1,12 +1,12 @@
 /** Maps errors of PostgreSQL and its drivers to `BackendError`. */
-import { BackendError } from '../../errors/errors.ts'
-import type { ErrorRule } from '../../backend-kit/error-mapping.ts'
-import { toBackendError } from '../../backend-kit/error-mapping.ts'
+
+import { type ErrorRule, toBackendError } from '../../backend-kit/error-mapping.ts'
 import { ConnectionError } from '../../backend-kit/errors.ts'
 import { getErrorCode, getErrorMessage } from '../../errors/error-info.ts'
-import { DEFAULT_SCHEMA } from './namespace.ts'
+import { BackendError } from '../../errors/errors.ts'
 import { formatEntryFunctions } from './install.ts'
 import { ISOLATION_ADVICE } from './isolation.ts'
+import { DEFAULT_SCHEMA } from './namespace.ts'
 import type { PasswordLookup } from './pgpass.ts'
 import { isReadOnlyError } from './primary.ts'
 

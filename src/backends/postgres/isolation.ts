@@ -2,6 +2,7 @@
  * The queue relies on row locks, and is correct at every isolation level. But above READ COMMITTED,
  * concurrent calls fail each other, even for different names, and the server logs each failure.
  */
+
 import type { Connection } from './client.ts'
 import { FOR_UPDATE_CLAUSE, NO_LOAD_BALANCE_COMMENT } from './primary.ts'
 

@@ -1,8 +1,8 @@
 /** Loads the driver. See `../../backend-kit/load-driver.ts` for the rule about `import()`. */
+
 import type pg from 'pg'
 import type postgres from 'postgres'
-import type { OneOf } from '../../backend-kit/load-driver.ts'
-import { createLoadError, getDefaultExport } from '../../backend-kit/load-driver.ts'
+import { createLoadError, getDefaultExport, type OneOf } from '../../backend-kit/load-driver.ts'
 
 export type PostgresDriverModule = OneOf<
   { readonly pg: typeof pg },

@@ -8,14 +8,15 @@
  * Each NOTIFY wakes every session that listens in the database, whatever its channel. A client
  * therefore stops listening once it has neither waiters nor watchers.
  */
+
 import { createHash } from 'node:crypto'
-import type { BackendEvent, RequestRef } from '../../contract.ts'
-import { DEFAULT_SCHEMA } from './namespace.ts'
-import { Listeners } from '../../backend-kit/listeners.ts'
 import type { ConnectionManager } from '../../backend-kit/connection/connection-manager.ts'
+import { Listeners } from '../../backend-kit/listeners.ts'
 import { Watchers } from '../../backend-kit/watchers.ts'
+import type { BackendEvent, RequestRef } from '../../contract.ts'
 import type { Runtime, Timer } from '../../runtime/runtime.ts'
 import type { Connection } from './client.ts'
+import { DEFAULT_SCHEMA } from './namespace.ts'
 
 /**
  * The timeout of the test NOTIFY that the client sends to itself. If it does not arrive in time,

@@ -2,11 +2,12 @@
  * Reads passwords from `~/.pgpass`, as `psql` does. `pg` prints a warning when it uses the file
  * itself, and older versions of postgres.js do not support it.
  */
+
 import { readFileSync, statSync } from 'node:fs'
-import { getErrorMessage } from '../../errors/error-info.ts'
-import { quoteForShell } from '../../util/shell.ts'
-import { IS_WINDOWS } from '../../runtime/platform.ts'
 import { MAX_FILE_BYTES } from '../../backend-kit/read-credential-file.ts'
+import { getErrorMessage } from '../../errors/error-info.ts'
+import { IS_WINDOWS } from '../../runtime/platform.ts'
+import { quoteForShell } from '../../util/shell.ts'
 import { findDefaultPasswordFile } from './default-files.ts'
 import { readVariable } from './variables.ts'
 

@@ -5,13 +5,13 @@
  * The driver is given a socket that is already connected and encrypted, so that a URL has the same
  * meaning with both drivers.
  */
+
 import { once } from 'node:events'
-import type { Socket } from 'node:net'
-import { isIP } from 'node:net'
+import { isIP, type Socket } from 'node:net'
 import { connect as encrypt } from 'node:tls'
 import type postgres from 'postgres'
-import { BackendError } from '../../errors/errors.ts'
 import { createSerialExecutor } from '../../backend-kit/serial-executor.ts'
+import { BackendError } from '../../errors/errors.ts'
 import type {
   Connection,
   ConnectionOptions,
@@ -21,8 +21,8 @@ import type {
 } from './client.ts'
 import { CommitMonitor } from './commit-monitor.ts'
 import { UNCONFIRMED_COMMIT_MESSAGE } from './errors.ts'
-import type { PgSettings, PostgresLocation } from './url.ts'
 import { VERIFY_FULL, getTlsAttempts } from './tls-settings.ts'
+import type { PgSettings, PostgresLocation } from './url.ts'
 
 /** The undocumented members of postgres.js that the backend uses. */
 export interface PostgresJsInternals {

@@ -1,4 +1,5 @@
 /** Keeps statements on the primary, and tells the primary from a standby. */
+
 import { getErrorCode } from '../../errors/error-info.ts'
 import type { Connection } from './client.ts'
 

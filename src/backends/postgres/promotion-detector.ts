@@ -10,11 +10,12 @@
  * The checks are extra columns of the client's own statements. They cost no round trip, and describe
  * the server that has executed the commands, even if a pooler has switched servers.
  */
+
 import type { NewServerEvent } from '../../contract.ts'
 import { BackendError } from '../../errors/errors.ts'
-import { getPostgresNamespace } from './namespace.ts'
 import type { Connection, ResultRow } from './client.ts'
 import { isFunctionRefused, toPostgresBackendError } from './errors.ts'
+import { getPostgresNamespace } from './namespace.ts'
 
 /** The functions that reveal a promotion, for a GRANT. By default, every role may execute them. */
 export const TIMELINE_FUNCTIONS =

@@ -1,11 +1,14 @@
 /** Reads the TLS settings of a PostgreSQL URL, from the same sources as `psql`. */
+
 import { resolve } from 'node:path'
-import { getErrorMessage } from '../../errors/error-info.ts'
-import type { QueryParameter } from '../../backend-kit/url/parse-url.ts'
-import { getOnlyValue } from '../../backend-kit/url/parse-url.ts'
-import type { CredentialKind } from '../../backend-kit/read-credential-file.ts'
-import { checkCredentialPath, readCredentialFile } from '../../backend-kit/read-credential-file.ts'
+import {
+  checkCredentialPath,
+  type CredentialKind,
+  readCredentialFile,
+} from '../../backend-kit/read-credential-file.ts'
+import { getOnlyValue, type QueryParameter } from '../../backend-kit/url/parse-url.ts'
 import type { UrlErrorFactory } from '../../backend-kit/url/url-error.ts'
+import { getErrorMessage } from '../../errors/error-info.ts'
 import { findDefaultTlsFile } from './default-files.ts'
 import { getVariableName, readVariable } from './variables.ts'
 

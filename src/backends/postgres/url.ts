@@ -4,17 +4,24 @@
  * parameters are ignored, because an ORM may share the URL, unless they may concern transport
  * security.
  */
+
 import { resolve } from 'node:path'
-import { SCHEMA_NAME_RULE } from './namespace.ts'
 import { getNamespaceParameter } from '../../backend-kit/url/namespace-parameter.ts'
-import type { Address } from '../../backend-kit/url/parse-url.ts'
-import { parseHostList, splitQuery, splitServerUrl } from '../../backend-kit/url/parse-url.ts'
-import { IS_WINDOWS } from '../../runtime/platform.ts'
+import {
+  type Address,
+  parseHostList,
+  splitQuery,
+  splitServerUrl,
+} from '../../backend-kit/url/parse-url.ts'
 import { suggestUrl } from '../../backend-kit/url/suggest-url.ts'
-import type { UrlErrorFactory } from '../../backend-kit/url/url-error.ts'
-import { decodeUrlPart, createUrlErrorFactory } from '../../backend-kit/url/url-error.ts'
-import type { TlsSettings } from './tls-settings.ts'
-import { parseTlsSettings } from './tls-settings.ts'
+import {
+  createUrlErrorFactory,
+  decodeUrlPart,
+  type UrlErrorFactory,
+} from '../../backend-kit/url/url-error.ts'
+import { IS_WINDOWS } from '../../runtime/platform.ts'
+import { SCHEMA_NAME_RULE } from './namespace.ts'
+import { parseTlsSettings, type TlsSettings } from './tls-settings.ts'
 import { getVariableName, readVariable } from './variables.ts'
 
 export interface PostgresLocation extends TlsSettings {

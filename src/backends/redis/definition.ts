@@ -1,10 +1,12 @@
-import { ArgumentRangeError, ArgumentTypeError } from '../../errors/errors.ts'
-import { describeValue } from '../../util/format.ts'
-import type { ApplicationNamespace } from '../../backend-kit/application-namespace.ts'
-import { checkApplicationNamespace } from '../../backend-kit/application-namespace.ts'
+import {
+  type ApplicationNamespace,
+  checkApplicationNamespace,
+} from '../../backend-kit/application-namespace.ts'
 import type { BackendDefinition, BackendSettings } from '../../backend-kit/backend-definition.ts'
 import { LazyBackend } from '../../backend-kit/lazy-backend.ts'
 import { diagnoseCertificateCheck } from '../../backend-kit/url/parse-url.ts'
+import { ArgumentRangeError, ArgumentTypeError } from '../../errors/errors.ts'
+import { describeValue } from '../../util/format.ts'
 import { readKeyOptions } from './drivers/key-options.ts'
 import type { RedisLike, RedisOptions } from './index.ts'
 import {

@@ -13,17 +13,21 @@
  * The prefix is not named `keyPrefix`, because ioredis would take that for its own option, which
  * holdfast ignores. A URL and a client that is made from it would then not exclude each other.
  */
-import type { Address } from '../../backend-kit/url/parse-url.ts'
+
 import {
+  type Address,
   isCertificateCheckSkipped,
-  parseKeyPrefix,
   parseHostList,
+  parseKeyPrefix,
   parseQueryParameters,
   splitServerUrl,
 } from '../../backend-kit/url/parse-url.ts'
 import { suggestUrl } from '../../backend-kit/url/suggest-url.ts'
-import type { UrlErrorFactory } from '../../backend-kit/url/url-error.ts'
-import { decodeUrlPart, createUrlErrorFactory } from '../../backend-kit/url/url-error.ts'
+import {
+  createUrlErrorFactory,
+  decodeUrlPart,
+  type UrlErrorFactory,
+} from '../../backend-kit/url/url-error.ts'
 
 /** What surrounds the full name of a lock in its plain key. */
 export interface PlainKeyFormat {

@@ -1,10 +1,10 @@
 /** `holdfast acquire NAME`: acquires a detached lease, and prints its token. */
+
+import { isLockBusyError } from '../../errors/error-info.ts'
 import type { Locks } from '../../locks.ts'
 import type { DetachedLease } from '../../primitives/detached-lease.ts'
 import { pollForSignals } from '../../runtime/next-tick.ts'
-import { isLockBusyError } from '../../errors/error-info.ts'
-import type { CliCommand } from '../args.ts'
-import { COMMON_OPTIONS, DURATION_HELP, defineCommand } from '../args.ts'
+import { type CliCommand, COMMON_OPTIONS, defineCommand, DURATION_HELP } from '../args.ts'
 import { EXIT_CODE, ExitError, usageError } from '../exit.ts'
 import { checkNameHasNoPassword } from '../misplaced-url.ts'
 import { closeClient, openClient } from '../open-client.ts'

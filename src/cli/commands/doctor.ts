@@ -1,13 +1,13 @@
 /** `holdfast doctor`: runs the backend's diagnostics and prints the results. */
+
 import { styleText } from 'node:util'
 import type { Diagnostic } from '../../contract.ts'
 import { getErrorMessage } from '../../errors/error-info.ts'
-import type { CliCommand } from '../args.ts'
-import { COMMON_OPTIONS, defineCommand } from '../args.ts'
-import { withLockClient } from '../open-client.ts'
+import { type CliCommand, COMMON_OPTIONS, defineCommand } from '../args.ts'
 import { EXIT_CODE, getExitCode } from '../exit.ts'
-import { formatColumns, print } from '../terminal.ts'
+import { withLockClient } from '../open-client.ts'
 import { printResult } from '../output.ts'
+import { formatColumns, print } from '../terminal.ts'
 
 /** The table wraps here even on a wider terminal, because longer lines are hard to read. */
 const MAX_TABLE_WIDTH = 120

@@ -1,4 +1,5 @@
 /** All commands, by name. A name of two words belongs to a group, as in `holdfast job pause`. */
+
 import type { CliCommand } from '../args.ts'
 import { acquire } from './acquire.ts'
 import { doctor } from './doctor.ts'

@@ -1,24 +1,23 @@
 /** `holdfast lead NAME -- command…`: runs a command whenever this process is the leader. */
+
 import { setTimeout as sleep } from 'node:timers/promises'
 import { getErrorCode } from '../../errors/error-info.ts'
 import { WarningLimiter } from '../../log/warning-limiter.ts'
-import { realRuntime } from '../../runtime/runtime.ts'
 import { shouldRetryCampaign } from '../../primitives/should-retry-campaign.ts'
+import { realRuntime } from '../../runtime/runtime.ts'
 import { subscribe } from '../../telemetry/subscribe.ts'
-import type { CliCommand } from '../args.ts'
-import { COMMON_OPTIONS, DURATION_HELP, defineCommand } from '../args.ts'
+import { type CliCommand, COMMON_OPTIONS, defineCommand, DURATION_HELP } from '../args.ts'
+import { EXIT_CODE, type ExitStatus, getExitCode } from '../exit.ts'
 import { closeClient } from '../open-client.ts'
-import type { ExitStatus } from '../exit.ts'
-import { EXIT_CODE, getExitCode } from '../exit.ts'
+import { logDebug, logInfo } from '../output.ts'
 import { runUnderLock } from '../supervisor/run-command.ts'
-import type { Task } from '../supervisor/task.ts'
 import {
   CHILD_ENV_HELP_TEXT,
-  QUIET_HELP_TEXT,
-  TASK_OPTIONS,
   createTaskAndOpenClient,
+  QUIET_HELP_TEXT,
+  type Task,
+  TASK_OPTIONS,
 } from '../supervisor/task.ts'
-import { logDebug, logInfo } from '../output.ts'
 
 /** The minimum time between two campaigns. Limits the restart rate of a crashing command. */
 const MIN_CAMPAIGN_INTERVAL_MS = 5000

@@ -1,5 +1,24 @@
 /** `holdfast ls [PREFIX]`: prints the locks that have holders or waiters, and the jobs. */
+
 import { isatty } from 'node:tty'
+import { describeUnlistedLocks, type LockStatus } from '../../admin/admin.ts'
+import {
+  type AssessedLock,
+  assessJob,
+  assessLocks,
+  describeLastFailure,
+} from '../../admin/status.ts'
+import { STATUSES, compareStatuses, needsAttention } from '../../admin/statuses.ts'
+import {
+  describeOwner,
+  isDetachedOwner,
+  isForeignOwner,
+  type Participant,
+} from '../../core/request/owner-info.ts'
+import { getErrorMessage } from '../../errors/error-info.ts'
+import { findJobRun } from '../../jobs/status.ts'
+import type { JobStatus } from '../../jobs/types.ts'
+import type { Locks } from '../../locks.ts'
 import { compareByName } from '../../util/compare-by-name.ts'
 import {
   escapeControlChars,
@@ -7,21 +26,8 @@ import {
   formatLimits,
   formatPermits,
 } from '../../util/format.ts'
-import type { Participant } from '../../core/request/owner-info.ts'
-import { describeOwner, isDetachedOwner, isForeignOwner } from '../../core/request/owner-info.ts'
-import type { LockStatus } from '../../admin/admin.ts'
-import { describeUnlistedLocks } from '../../admin/admin.ts'
-import type { AssessedLock } from '../../admin/status.ts'
-import { assessJob, assessLocks, describeLastFailure } from '../../admin/status.ts'
-import { STATUSES, compareStatuses, needsAttention } from '../../admin/statuses.ts'
-import type { Locks } from '../../locks.ts'
-import { findJobRun } from '../../jobs/status.ts'
-import type { JobStatus } from '../../jobs/types.ts'
-import { getErrorMessage } from '../../errors/error-info.ts'
-import type { CliCommand } from '../args.ts'
-import { COMMON_OPTIONS, defineCommand } from '../args.ts'
+import { type CliCommand, COMMON_OPTIONS, defineCommand } from '../args.ts'
 import { assessSelectedLocks } from '../assess-selected-locks.ts'
-import { withLockClient } from '../open-client.ts'
 import { describeOverdueRun, formatJobTable, toJobJson } from '../format-job.ts'
 import {
   EXPLANATION_WIDTH,
@@ -32,10 +38,11 @@ import {
   formatStatus,
   toLockJson,
 } from '../format-lock.ts'
-import { formatColumns, formatName, wrapText } from '../terminal.ts'
+import { checkUnknownName } from '../misplaced-url.ts'
+import { withLockClient } from '../open-client.ts'
 import { formatResult, logInfo, printOrThrow } from '../output.ts'
 import { describePrefixedNames } from '../prefixed-names.ts'
-import { checkUnknownName } from '../misplaced-url.ts'
+import { formatColumns, formatName, wrapText } from '../terminal.ts'
 
 export const ls: CliCommand = defineCommand({
   positional: '[PREFIX]',

@@ -1,8 +1,8 @@
 /** `holdfast renew NAME`: extends a detached lease. */
+
 import { LeaseLostError } from '../../errors/errors.ts'
 import { formatDuration } from '../../util/format.ts'
-import type { CliCommand } from '../args.ts'
-import { COMMON_OPTIONS, DURATION_HELP, defineCommand } from '../args.ts'
+import { type CliCommand, COMMON_OPTIONS, defineCommand, DURATION_HELP } from '../args.ts'
 import { usageError } from '../exit.ts'
 import { checkNameHasNoPassword } from '../misplaced-url.ts'
 import { withLockClient } from '../open-client.ts'

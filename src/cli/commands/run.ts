@@ -1,12 +1,12 @@
 /** `holdfast run NAME -- command…`: holds a lock while a command runs. */
+
 import { statSync } from 'node:fs'
 import { isAbsolute } from 'node:path'
 import type { Lease } from '../../core/lease/lease.ts'
 import { isLockBusyError } from '../../errors/error-info.ts'
-import type { CliCommand } from '../args.ts'
-import { COMMON_OPTIONS, DURATION_HELP, defineCommand } from '../args.ts'
-import { closeClient } from '../open-client.ts'
+import { type CliCommand, COMMON_OPTIONS, defineCommand, DURATION_HELP } from '../args.ts'
 import { usageError } from '../exit.ts'
+import { closeClient } from '../open-client.ts'
 import { logInfo } from '../output.ts'
 import { parseSchedule, runJob } from '../run-job.ts'
 import { runUnderLock } from '../supervisor/run-command.ts'

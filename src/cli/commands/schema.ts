@@ -1,8 +1,8 @@
 /** `holdfast schema`: prints the SQL schema, for teams that manage their own migrations. */
+
 import { DEFAULT_TABLE, parseMysqlUrl } from '../../backends/mysql/url.ts'
 import { DEFAULT_SCHEMA } from '../../backends/postgres/namespace.ts'
-import type { CliCommand } from '../args.ts'
-import { COMMON_OPTIONS, defineCommand } from '../args.ts'
+import { type CliCommand, COMMON_OPTIONS, defineCommand } from '../args.ts'
 import { usageError } from '../exit.ts'
 import { printOrThrow } from '../output.ts'
 

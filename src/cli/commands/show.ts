@@ -1,15 +1,15 @@
 /** `holdfast show NAME`: prints a lock's holders and waiters, and a job's status. */
+
 import { assessJob } from '../../admin/status.ts'
 import { formatPermitUsage } from '../../util/format.ts'
-import type { CliCommand } from '../args.ts'
-import { COMMON_OPTIONS, defineCommand } from '../args.ts'
+import { type CliCommand, COMMON_OPTIONS, defineCommand } from '../args.ts'
 import { assessSelectedLocks } from '../assess-selected-locks.ts'
-import { inspectQueuesByName, withLockClient } from '../open-client.ts'
 import { formatJobDetails, toJobJson } from '../format-job.ts'
 import { formatAssessedLock, toLockJson } from '../format-lock.ts'
+import { checkUnknownName } from '../misplaced-url.ts'
+import { inspectQueuesByName, withLockClient } from '../open-client.ts'
 import { formatResult, logInfo, printOrThrow } from '../output.ts'
 import { describePrefixedNames, describeUnheldName } from '../prefixed-names.ts'
-import { checkUnknownName } from '../misplaced-url.ts'
 
 export const show: CliCommand = defineCommand({
   positional: 'NAME',

@@ -4,16 +4,17 @@
  * If stdin is a terminal, the command stays in the supervisor's process group, so that it keeps the
  * terminal and receives Ctrl-C. Otherwise it leads a new session and process group.
  */
+
 import type { ChildProcess, SpawnOptions } from 'node:child_process'
 import { closeSync, openSync } from 'node:fs'
 import type { Lease } from '../../core/lease/lease.ts'
-import { IS_WINDOWS } from '../../runtime/platform.ts'
-import { tryReadProc } from '../../runtime/procfs.ts'
 import { getErrorCode, getErrorMessage } from '../../errors/error-info.ts'
 import type { JobClaim } from '../../jobs/attempt.ts'
-import { EXIT_CODE, ExitError } from '../exit.ts'
-import type { ExitStatus } from '../exit.ts'
+import { IS_WINDOWS } from '../../runtime/platform.ts'
+import { tryReadProc } from '../../runtime/procfs.ts'
+import { EXIT_CODE, ExitError, type ExitStatus } from '../exit.ts'
 import { redactSecrets } from '../terminal.ts'
+import { type ProcessIdentity, ProcessTree } from './process-tree.ts'
 import {
   DESCENDANT_MARKER_FD,
   CHILD_SHARES_TERMINAL,
@@ -22,8 +23,6 @@ import {
   getProcessStartTime,
 } from './processes.ts'
 import type { Task } from './task.ts'
-import type { ProcessIdentity } from './process-tree.ts'
-import { ProcessTree } from './process-tree.ts'
 
 /**
  * The signal to send instead of each forwarded signal to descendants that outlive the command. They

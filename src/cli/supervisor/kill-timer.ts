@@ -8,11 +8,10 @@
  * watchdog that had been through a suspend would treat new deadlines as expired and kill a healthy
  * command.
  */
-import type { LeaseInstant } from '../../runtime/instant.ts'
-import { msBetween, NEVER } from '../../runtime/instant.ts'
+
+import { type LeaseInstant, msBetween, NEVER } from '../../runtime/instant.ts'
 import { LeaseClock, MAX_SLEEP_MS } from '../../runtime/lease-clock.ts'
-import type { Clocks } from '../../runtime/runtime.ts'
-import { readMachineClockMs } from '../../runtime/runtime.ts'
+import { type Clocks, readMachineClockMs } from '../../runtime/runtime.ts'
 
 /** Clocks whose readings are comparable between processes on one machine. */
 export const machineClocks: Clocks = { monotonicMs: readMachineClockMs, wallMs: () => Date.now() }

@@ -7,9 +7,9 @@
  * command before that watchdog is scheduled. The waiter was paused too, so it detects the pause
  * from its own timer lag.
  */
+
 import { setTimeout as sleep } from 'node:timers/promises'
-import type { LeaseInstant } from '../../runtime/instant.ts'
-import { addMs, DISTANT_PAST, msBetween } from '../../runtime/instant.ts'
+import { addMs, DISTANT_PAST, type LeaseInstant, msBetween } from '../../runtime/instant.ts'
 import { LeaseClock } from '../../runtime/lease-clock.ts'
 import { logDebug } from '../output.ts'
 import { machineClocks } from './kill-timer.ts'

@@ -12,15 +12,16 @@
  *
  * Watchdogs of nested runs are awaited but never signalled: each kills its own tree and then exits.
  */
-import type { ProcessInfo } from './processes.ts'
+
 import {
-  UNKNOWN_START_TIME,
+  getProcessInfo,
   hasDescendantMarkerFd,
   isWatchdog,
-  probePid,
-  getProcessInfo,
   listProcesses,
+  probePid,
+  type ProcessInfo,
   trySignal,
+  UNKNOWN_START_TIME,
 } from './processes.ts'
 
 /** Identifies a process. The start time guards against pid reuse. */

@@ -4,13 +4,15 @@
  * Reads /proc on Linux. Runs PowerShell on Windows (see platform.ts for its limitations) and `ps`
  * elsewhere. Imports are kept minimal, so that the watchdog starts quickly.
  */
+
 import { isatty } from 'node:tty'
 import { IS_LINUX, IS_WINDOWS } from '../../runtime/platform.ts'
-import type { OpenFd, ProcessStat } from '../../runtime/procfs.ts'
 import {
   getProcessStatPath,
   listOpenFds,
   listPids,
+  type OpenFd,
+  type ProcessStat,
   readFdTarget,
   readProcessStat,
   readProcessTitle,

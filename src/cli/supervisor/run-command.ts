@@ -2,26 +2,31 @@
  * Supervises a command under a lease. If the lease cannot be renewed, the command is killed before
  * another client can acquire the lock.
  */
+
 import { setTimeout as sleep } from 'node:timers/promises'
-import type { JobClaim } from '../../jobs/attempt.ts'
 import type { LeaseHandle, Lease } from '../../core/lease/lease.ts'
-import { formatDuration, formatElapsed } from '../../util/format.ts'
 import { getErrorCode, getErrorMessage } from '../../errors/error-info.ts'
+import type { JobClaim } from '../../jobs/attempt.ts'
 import { selectLeaseClocks } from '../../runtime/lease-clock.ts'
 import { readMachineClockMs } from '../../runtime/runtime.ts'
 import { subscribe } from '../../telemetry/subscribe.ts'
-import type { ExitStatus } from '../exit.ts'
-import { EXIT_CODE, ExitError, getExitCode } from '../exit.ts'
-import type { CliEvent } from '../output.ts'
-import { flushLog, logDebug, logInfo, logUnlessQuiet, setLogBlocking } from '../output.ts'
+import { formatDuration, formatElapsed } from '../../util/format.ts'
+import { EXIT_CODE, ExitError, type ExitStatus, getExitCode } from '../exit.ts'
+import {
+  type CliEvent,
+  flushLog,
+  logDebug,
+  logInfo,
+  logUnlessQuiet,
+  setLogBlocking,
+} from '../output.ts'
 import { logAcquired, startWaitProgressReporter } from '../wait-progress.ts'
 import { ChildCommand } from './child.ts'
-import type { KillDeadline } from './kill-timer.ts'
-import { KillTimer, machineClocks } from './kill-timer.ts'
-import { WatchdogClient } from './watchdog-client.ts'
-import { suspendSelf, waitForPendingSignals } from './signals.ts'
+import { type KillDeadline, KillTimer, machineClocks } from './kill-timer.ts'
 import { startPauseDetector } from './pause-detector.ts'
+import { suspendSelf, waitForPendingSignals } from './signals.ts'
 import type { Task } from './task.ts'
+import { WatchdogClient } from './watchdog-client.ts'
 
 /** How often to check whether the processes of a terminated command have exited. */
 const TREE_EXIT_POLL_MS = 20

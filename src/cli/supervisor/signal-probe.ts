@@ -6,6 +6,7 @@
  * command. A broadcast signal kills the probe, and its exit status reveals the signal. A probe
  * that still echoes its input has no such signal pending, however busy the machine is.
  */
+
 import { spawn } from 'node:child_process'
 import type { Socket } from 'node:net'
 import { setTimeout as sleep } from 'node:timers/promises'

@@ -1,9 +1,10 @@
 /** Handles the signals that the supervisor receives. */
+
 import { basename } from 'node:path'
 import { setTimeout as sleep } from 'node:timers/promises'
 import { pollForSignals } from '../../runtime/next-tick.ts'
-import { realRuntime } from '../../runtime/runtime.ts'
 import { IS_WINDOWS } from '../../runtime/platform.ts'
+import { realRuntime } from '../../runtime/runtime.ts'
 import { CHILD_SHARES_TERMINAL, trySignal } from './processes.ts'
 import { SignalProbe } from './signal-probe.ts'
 

@@ -1,11 +1,11 @@
 /** The options that `run` and `lead` share, and the task that is built from them. */
+
 import { spawn } from 'node:child_process'
 import { IS_WINDOWS } from '../../runtime/platform.ts'
 import type { ParsedArgs } from '../args.ts'
 import { usageError } from '../exit.ts'
 import { checkNameHasNoPassword } from '../misplaced-url.ts'
-import type { CliClient } from '../open-client.ts'
-import { COMMAND_TTL_MS, openClient } from '../open-client.ts'
+import { type CliClient, COMMAND_TTL_MS, openClient } from '../open-client.ts'
 import { listInheritedFds } from './processes.ts'
 import { SignalHandler } from './signals.ts'
 

@@ -1,8 +1,8 @@
 /**
  * The supervisor's side of the watchdog: spawns it, sends it updates, and restarts it if it dies.
  */
-import { spawn } from 'node:child_process'
-import type { ChildProcess } from 'node:child_process'
+
+import { type ChildProcess, spawn } from 'node:child_process'
 import { readFileSync } from 'node:fs'
 import { connect } from 'node:net'
 import { setTimeout as sleep } from 'node:timers/promises'
@@ -11,8 +11,8 @@ import type { Backend } from '../../contract.ts'
 import { realRuntime } from '../../runtime/runtime.ts'
 import { logDebug } from '../output.ts'
 import type { KillDeadline } from './kill-timer.ts'
-import { WATCHDOG_TITLE } from './processes.ts'
 import type { ProcessIdentity } from './process-tree.ts'
+import { WATCHDOG_TITLE } from './processes.ts'
 
 /** The state that the supervisor sends to its watchdog as a JSON line. Each replaces the last. */
 export interface WatchdogState extends KillDeadline {

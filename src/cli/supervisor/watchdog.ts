@@ -15,12 +15,13 @@
  * until it calls exec, so at EOF any command already exists and has its marker descriptor
  * (`DESCENDANT_MARKER_FD`, which is inherited and identifies the processes of one supervisor).
  */
+
 import { closeSync, createReadStream } from 'node:fs'
 import { selectLeaseClocks } from '../../runtime/lease-clock.ts'
 import { KillTimer, machineClocks } from './kill-timer.ts'
-import type { WatchdogState } from './watchdog-client.ts'
-import { WATCHDOG_TITLE } from './processes.ts'
 import { ProcessTree } from './process-tree.ts'
+import { WATCHDOG_TITLE } from './processes.ts'
+import type { WatchdogState } from './watchdog-client.ts'
 
 const LOCK_LIVENESS_FD = 3
 /**

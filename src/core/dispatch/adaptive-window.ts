@@ -5,9 +5,9 @@
  * baseline, and halves per round trip otherwise. A distant server thus gets enough commands to be
  * busy, and the queue at a slow server stays short enough for a renewal to pass in time.
  */
+
 import type { Op } from '../../contract.ts'
-import type { TimeoutInstant } from '../../runtime/instant.ts'
-import { addMs, DISTANT_PAST, msBetween } from '../../runtime/instant.ts'
+import { addMs, DISTANT_PAST, msBetween, type TimeoutInstant } from '../../runtime/instant.ts'
 
 const MIN_SIZE = 8
 const INITIAL_SIZE = 32

@@ -12,6 +12,8 @@
  * - **Async context.** The backend runs in the background context, because its batches and
  *   connections serve many callers.
  */
+
+import { getQueueName } from '../../command.ts'
 import type {
   Backend,
   BackendEvent,
@@ -20,32 +22,39 @@ import type {
   Diagnostic,
   QueueSnapshot,
 } from '../../contract.ts'
+import { isServerError, isTimeout } from '../../errors/backoff.ts'
+import { getErrorMessage, isProgrammingError } from '../../errors/error-info.ts'
 import { BackendError, HoldfastError, UnavailableError } from '../../errors/errors.ts'
+import { describeFailure, type Log } from '../../log/log.ts'
 import { runInBackground } from '../../runtime/async-context.ts'
-import type { LeaseInstant, TimeoutInstant } from '../../runtime/instant.ts'
-import { addMs, DISTANT_PAST, earliest, latest, msBetween, NEVER } from '../../runtime/instant.ts'
+import {
+  addMs,
+  DISTANT_PAST,
+  earliest,
+  latest,
+  type LeaseInstant,
+  msBetween,
+  NEVER,
+  type TimeoutInstant,
+} from '../../runtime/instant.ts'
 import type { TimerHandle } from '../../runtime/timer-queue.ts'
 import type { Timing } from '../../runtime/timing.ts'
-import { getQueueName } from '../../command.ts'
-import { getErrorMessage, isProgrammingError } from '../../errors/error-info.ts'
-import { isServerError, isTimeout } from '../../errors/backoff.ts'
 import { formatCount, formatDuration } from '../../util/format.ts'
-import type { HeapNode } from '../../util/heap.ts'
-import { Heap } from '../../util/heap.ts'
-import type { ListNode } from '../../util/linked-list.ts'
-import { LinkedList } from '../../util/linked-list.ts'
-import type { Log } from '../../log/log.ts'
-import { describeFailure } from '../../log/log.ts'
+import { Heap, type HeapNode } from '../../util/heap.ts'
+import { LinkedList, type ListNode } from '../../util/linked-list.ts'
 import { AdaptiveWindow } from './adaptive-window.ts'
 import { Pacer } from './pacer.ts'
+import {
+  type CallRecord,
+  createCallRecord,
+  MIN_SILENCE_MS,
+  ProgressTracker,
+} from './progress-tracker.ts'
 import { RecoveryMonitor } from './recovery-monitor.ts'
 import { ReleaseBarrier } from './release-barrier.ts'
-import { createInvalidResultError, isValidResult, isValidSnapshot } from './result-check.ts'
-import type { CallRecord } from './progress-tracker.ts'
-import { createCallRecord, MIN_SILENCE_MS, ProgressTracker } from './progress-tracker.ts'
 import { getNextResendAt, ResetPolicy } from './reset-policy.ts'
-import type { ShardedCall } from './shard-breaker.ts'
-import { ShardBreaker } from './shard-breaker.ts'
+import { createInvalidResultError, isValidResult, isValidSnapshot } from './result-check.ts'
+import { ShardBreaker, type ShardedCall } from './shard-breaker.ts'
 
 /**
  * A batch of this size is sent without waiting for the end of the tick, so that the server can

@@ -10,10 +10,17 @@
  *
  * This class only observes. `reset-policy.ts` and `shard-breaker.ts` act on what it has seen.
  */
-import type { Command, ConnectionActivity } from '../../contract.ts'
-import type { TimeoutInstant } from '../../runtime/instant.ts'
-import { addMs, DISTANT_PAST, latest, msBetween, NEVER } from '../../runtime/instant.ts'
+
 import { getQueueName, isTry } from '../../command.ts'
+import type { Command, ConnectionActivity } from '../../contract.ts'
+import {
+  addMs,
+  DISTANT_PAST,
+  latest,
+  msBetween,
+  NEVER,
+  type TimeoutInstant,
+} from '../../runtime/instant.ts'
 
 /** A silence shorter than this is normal for a busy server or a busy process. */
 export const MIN_SILENCE_MS = 250

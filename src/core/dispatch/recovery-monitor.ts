@@ -3,8 +3,9 @@
  * the server with one read at a time, like a half-open circuit breaker. The end of an outage is
  * thus noticed quickly, at a cost that does not depend on the number of callers.
  */
-import type { Timing } from '../../runtime/timing.ts'
+
 import { isServerError, isTimeout } from '../../errors/backoff.ts'
+import type { Timing } from '../../runtime/timing.ts'
 import { LinkedList } from '../../util/linked-list.ts'
 
 const PROBE_INTERVAL_MS = 250

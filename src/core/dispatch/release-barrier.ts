@@ -1,5 +1,5 @@
-import type { Command } from '../../contract.ts'
 import { getQueueName } from '../../command.ts'
+import type { Command } from '../../contract.ts'
 import { LinkedList } from '../../util/linked-list.ts'
 
 interface OrderedCall {

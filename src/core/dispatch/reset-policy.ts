@@ -22,12 +22,23 @@
  * The race starts sooner for a short `ttl` or `wait`. It starts later, at up to 4.5 s, after slow
  * replies and on a connection that has had no reply yet.
  */
-import type { Backend, ConnectionActivity } from '../../contract.ts'
-import type { TimeoutInstant } from '../../runtime/instant.ts'
-import { addMs, DISTANT_PAST, latest, msBetween, NEVER } from '../../runtime/instant.ts'
+
 import { isTry } from '../../command.ts'
-import type { CallRecord, ProgressTracker } from './progress-tracker.ts'
-import { isOvertaken, MIN_SILENCE_MS } from './progress-tracker.ts'
+import type { Backend, ConnectionActivity } from '../../contract.ts'
+import {
+  addMs,
+  DISTANT_PAST,
+  latest,
+  msBetween,
+  NEVER,
+  type TimeoutInstant,
+} from '../../runtime/instant.ts'
+import {
+  type CallRecord,
+  isOvertaken,
+  MIN_SILENCE_MS,
+  type ProgressTracker,
+} from './progress-tracker.ts'
 
 /** Connections are reset after this share of a command's time has passed without progress. */
 const RESET_FRACTION = 1 / 4

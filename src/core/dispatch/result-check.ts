@@ -2,6 +2,7 @@
  * Checks a backend's results against the contract. They come from a server, or from data that other
  * clients wrote. The client uses them in timers and callbacks, where an exception ends the process.
  */
+
 import type { AcquireResult, Op, QueueSnapshot, RequestSnapshot } from '../../contract.ts'
 import { BackendError } from '../../errors/errors.ts'
 

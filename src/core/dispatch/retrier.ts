@@ -12,16 +12,16 @@
  *
  * Only a command is retried, never an operation of several. It keeps its tokens, so it is idempotent.
  */
+
+import { getQueueName } from '../../command.ts'
 import type { Command, CommandResult } from '../../contract.ts'
+import { getBackoffMs, isTimeout, withJitter } from '../../errors/backoff.ts'
+import { getErrorCode } from '../../errors/error-info.ts'
 import { ClosedError, UnavailableError } from '../../errors/errors.ts'
-import type { TimeoutInstant } from '../../runtime/instant.ts'
-import { addMs, DISTANT_PAST, msBetween } from '../../runtime/instant.ts'
+import type { Log } from '../../log/log.ts'
+import { addMs, DISTANT_PAST, msBetween, type TimeoutInstant } from '../../runtime/instant.ts'
 import type { Timing } from '../../runtime/timing.ts'
 import { onAbort } from '../../util/abort.ts'
-import { getBackoffMs, isTimeout, withJitter } from '../../errors/backoff.ts'
-import { getQueueName } from '../../command.ts'
-import { getErrorCode } from '../../errors/error-info.ts'
-import type { Log } from '../../log/log.ts'
 import type { Dispatcher, SendOptions } from './dispatcher.ts'
 import type { Backoff } from './recovery-monitor.ts'
 

@@ -2,13 +2,12 @@
  * A circuit breaker for each shard of a Redis Cluster. The commands of a hung shard and their
  * retries would fill the window, and starve the locks on healthy shards.
  */
-import type { Backend, Command } from '../../contract.ts'
-import type { TimeoutInstant } from '../../runtime/instant.ts'
-import { DISTANT_PAST, msBetween } from '../../runtime/instant.ts'
-import { isServerError } from '../../errors/backoff.ts'
+
 import { getQueueName } from '../../command.ts'
-import type { ProgressTracker } from './progress-tracker.ts'
-import { isOvertaken } from './progress-tracker.ts'
+import type { Backend, Command } from '../../contract.ts'
+import { isServerError } from '../../errors/backoff.ts'
+import { DISTANT_PAST, msBetween, type TimeoutInstant } from '../../runtime/instant.ts'
+import { isOvertaken, type ProgressTracker } from './progress-tracker.ts'
 
 /**
  * The limit of a shard's silence, in request timeouts. Before a shard is overtaken by half of it,

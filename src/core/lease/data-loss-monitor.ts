@@ -3,13 +3,11 @@
  * drops the tables or removes the directory, another client can acquire a lock at once, and its
  * holder would otherwise not notice until the next renewal.
  */
-import type { RequestRef } from '../../contract.ts'
-import { DATA_LOSS_CHECK_INTERVAL_MS } from '../../contract.ts'
-import type { LeaseInstant } from '../../runtime/instant.ts'
-import { latest } from '../../runtime/instant.ts'
+
+import { DATA_LOSS_CHECK_INTERVAL_MS, type RequestRef } from '../../contract.ts'
+import { latest, type LeaseInstant } from '../../runtime/instant.ts'
 import type { Timing } from '../../runtime/timing.ts'
-import type { HeapNode } from '../../util/heap.ts'
-import { Heap } from '../../util/heap.ts'
+import { Heap, type HeapNode } from '../../util/heap.ts'
 import type { Call, Dispatcher } from '../dispatch/dispatcher.ts'
 import { MAX_RETRY_DELAY_MS } from './lease-renewer.ts'
 

@@ -2,13 +2,18 @@
  * Publishes lock events on `node:diagnostics_channel`, where metrics and tracing subscribe. An
  * event without subscribers is not even created.
  */
-import type { Channel, TracingChannel } from 'node:diagnostics_channel'
-import { channel, tracingChannel } from 'node:diagnostics_channel'
+
+import {
+  type Channel,
+  channel,
+  type TracingChannel,
+  tracingChannel,
+} from 'node:diagnostics_channel'
 import type { LossReason } from '../../errors/errors.ts'
 import type { AsyncContext } from '../../runtime/async-context.ts'
 import { withToJson } from '../../util/json.ts'
-import type { ReleaseOutcome } from './held-lock.ts'
 import type { Participant } from '../request/owner-info.ts'
+import type { ReleaseOutcome } from './held-lock.ts'
 
 /** The fields of every event. */
 export interface LockEventFields {

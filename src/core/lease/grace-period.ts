@@ -4,9 +4,9 @@
  * One release with a retention of `grace` would be simpler, but a retained request has no owner.
  * The next holder would then wait for all of `grace`, even if the work had stopped at once.
  */
+
 import type { RenewResult, RequestRef } from '../../contract.ts'
-import type { LeaseInstant } from '../../runtime/instant.ts'
-import { addMs, earliest, latest, NEVER } from '../../runtime/instant.ts'
+import { addMs, earliest, latest, type LeaseInstant, NEVER } from '../../runtime/instant.ts'
 import type { LeaseRenewer, Renewable, RenewalEntry } from './lease-renewer.ts'
 
 interface GracePeriodDeps {

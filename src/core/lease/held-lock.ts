@@ -25,18 +25,29 @@
  *
  * Release requests, the data-loss check and shutdown use this class from outside.
  */
+
 import type { HeldResult, ReleaseCommand, RenewResult, RequestRef } from '../../contract.ts'
-import type { LossReason } from '../../errors/errors.ts'
-import { LeaseLostError, UnavailableError } from '../../errors/errors.ts'
-import type { LeaseInstant } from '../../runtime/instant.ts'
-import { addMs, DISTANT_PAST, earliest, latest, msBetween, NEVER } from '../../runtime/instant.ts'
 import { getErrorMessage } from '../../errors/error-info.ts'
+import { LeaseLostError, type LossReason, UnavailableError } from '../../errors/errors.ts'
+import {
+  addMs,
+  DISTANT_PAST,
+  earliest,
+  latest,
+  type LeaseInstant,
+  msBetween,
+  NEVER,
+} from '../../runtime/instant.ts'
 import { formatDuration } from '../../util/format.ts'
 import type { Dispatcher, SendOptions } from '../dispatch/dispatcher.ts'
+import {
+  getMarginMs,
+  getTtlForValidityMs,
+  getValidityMs,
+  type ResolvedOptions,
+} from '../request/options.ts'
 import { GracePeriod } from './grace-period.ts'
 import type { LeaseRenewer, Renewable, RenewalEntry } from './lease-renewer.ts'
-import type { ResolvedOptions } from '../request/options.ts'
-import { getMarginMs, getTtlForValidityMs, getValidityMs } from '../request/options.ts'
 import type { ReleaseReply, Releaser } from './releaser.ts'
 
 /** Renewing after a third of the lease leaves the rest for retries. */

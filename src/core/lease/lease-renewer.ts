@@ -6,20 +6,17 @@
  * duplicates. The renewals of a few requests converge into one batch, and those of many are spread
  * over time.
  */
-import type { RenewResult, RequestRef } from '../../contract.ts'
-import { LOCK_DELAY_MS } from '../../contract.ts'
+
+import { LOCK_DELAY_MS, type RenewResult, type RequestRef } from '../../contract.ts'
+import { withJitter } from '../../errors/backoff.ts'
 import { UnavailableError } from '../../errors/errors.ts'
-import type { LeaseInstant } from '../../runtime/instant.ts'
-import { addMs, earliest, msBetween, NEVER } from '../../runtime/instant.ts'
+import type { Log } from '../../log/log.ts'
+import { addMs, earliest, type LeaseInstant, msBetween, NEVER } from '../../runtime/instant.ts'
 import type { TimerHandle } from '../../runtime/timer-queue.ts'
 import type { Timing } from '../../runtime/timing.ts'
-import { withJitter } from '../../errors/backoff.ts'
 import { formatDuration } from '../../util/format.ts'
-import type { HeapNode } from '../../util/heap.ts'
-import { Heap } from '../../util/heap.ts'
-import type { ListNode } from '../../util/linked-list.ts'
-import { LinkedList } from '../../util/linked-list.ts'
-import type { Log } from '../../log/log.ts'
+import { Heap, type HeapNode } from '../../util/heap.ts'
+import { LinkedList, type ListNode } from '../../util/linked-list.ts'
 import type { Call, Dispatcher, Priority } from '../dispatch/dispatcher.ts'
 
 /** Renewals that are nearly due join a due one, until the batch has this size. */

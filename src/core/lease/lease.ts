@@ -1,33 +1,31 @@
 /** The lease handle that the application receives, with its abort signal and listeners. */
+
 import { AsyncLocalStorage } from 'node:async_hooks'
 import type { LeaseLostError } from '../../errors/errors.ts'
-import type { AsyncContext } from '../../runtime/async-context.ts'
-import { backgroundContext } from '../../runtime/async-context.ts'
+import type { Log } from '../../log/log.ts'
+import { type AsyncContext, backgroundContext } from '../../runtime/async-context.ts'
 import { msBetween } from '../../runtime/instant.ts'
 import type { Timing } from '../../runtime/timing.ts'
 import { DeadlineController, onAbort } from '../../util/abort.ts'
+import { toJsonRecord } from '../../util/json.ts'
 import { checkArguments } from '../../validation/check-arguments.ts'
 import type { Duration } from '../../validation/duration.ts'
-import { toJsonRecord } from '../../util/json.ts'
-import type { Log } from '../../log/log.ts'
 import { checkOneOf, parseFiniteDuration } from '../../validation/validate.ts'
-import type { HoldfastEvents, LeaseEventFields } from './events.ts'
-import { emit, unboundedHoldChannel } from './events.ts'
-import type {
-  Grant,
-  HeldLockDeps,
-  HeldLockObserver,
-  LeaseState,
-  ReleaseOutcome,
-} from './held-lock.ts'
-import { GuardedTransactions } from './guarded-transactions.ts'
-import { HeldLock } from './held-lock.ts'
-import type { CriticalSection, LongHoldReporter } from './long-hold-reporter.ts'
-import type { LockTrace } from '../request/lock-trace.ts'
-import type { Mode, ResolvedOptions } from '../request/options.ts'
-import { checkTtl } from '../request/options.ts'
-import { LONG_HOLD_MS } from '../request/owner-info.ts'
 import type { Retrier } from '../dispatch/retrier.ts'
+import type { LockTrace } from '../request/lock-trace.ts'
+import { checkTtl, type Mode, type ResolvedOptions } from '../request/options.ts'
+import { LONG_HOLD_MS } from '../request/owner-info.ts'
+import { emit, type HoldfastEvents, type LeaseEventFields, unboundedHoldChannel } from './events.ts'
+import { GuardedTransactions } from './guarded-transactions.ts'
+import {
+  type Grant,
+  HeldLock,
+  type HeldLockDeps,
+  type HeldLockObserver,
+  type LeaseState,
+  type ReleaseOutcome,
+} from './held-lock.ts'
+import type { CriticalSection, LongHoldReporter } from './long-hold-reporter.ts'
 
 /** The events of a lease: each state that it enters, and a request to release it. */
 type LeaseEvent = LeaseState | 'release-requested'

@@ -2,10 +2,11 @@
  * Warns in the holder's process of a function that hangs, or a missing `release()`, like HikariCP's
  * leak detection. Renewals drive it, so a short hold never runs this code.
  */
-import type { Clocks } from '../../runtime/runtime.ts'
-import { formatElapsed, escapeControlChars } from '../../util/format.ts'
+
 import type { Log } from '../../log/log.ts'
 import { WarningLimiter } from '../../log/warning-limiter.ts'
+import type { Clocks } from '../../runtime/runtime.ts'
+import { formatElapsed, escapeControlChars } from '../../util/format.ts'
 import type { ResolvedOptions } from '../request/options.ts'
 
 /** The function of a `run`. */

@@ -2,6 +2,7 @@
  * Logs the loss of a lease that no rejection reports. `finally` and `await using` discard the
  * outcome of a release, and an error from there would replace the application's own error.
  */
+
 import type { LeaseLostError } from '../../errors/errors.ts'
 import type { InternalLease, LeaseHandle, LossReporter } from './lease.ts'
 

@@ -2,9 +2,9 @@
  * The releases that a failover could undo. Every lock adds one, and few are ever read. So they are
  * stored by column: objects that survive for seconds would cost the garbage collector microseconds.
  */
+
 import type { ReleaseCommand } from '../../contract.ts'
-import type { LeaseInstant } from '../../runtime/instant.ts'
-import { addMs, DISTANT_PAST, msBetween, NEVER } from '../../runtime/instant.ts'
+import { addMs, DISTANT_PAST, type LeaseInstant, msBetween, NEVER } from '../../runtime/instant.ts'
 
 /**
  * The replication lag that is covered. It counts back from the last release, not from the failover,

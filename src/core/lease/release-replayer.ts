@@ -4,18 +4,23 @@
  *
  * A replay is idempotent, and cannot end a later hold, because its owner token is never used again.
  */
+
 import type { ReleaseCommand } from '../../contract.ts'
-import type { LeaseInstant } from '../../runtime/instant.ts'
-import { addMs, DISTANT_PAST, msBetween } from '../../runtime/instant.ts'
+import { getBackoffMs, isPermanentError, withJitter } from '../../errors/backoff.ts'
+import type { Log } from '../../log/log.ts'
+import { addMs, DISTANT_PAST, type LeaseInstant, msBetween } from '../../runtime/instant.ts'
 import type { TimerHandle } from '../../runtime/timer-queue.ts'
 import type { Timing } from '../../runtime/timing.ts'
-import { getBackoffMs, isPermanentError, withJitter } from '../../errors/backoff.ts'
 import { formatCount } from '../../util/format.ts'
-import type { Log } from '../../log/log.ts'
 import type { Dispatcher } from '../dispatch/dispatcher.ts'
 import type { Backoff } from '../dispatch/recovery-monitor.ts'
-import type { ConfirmedRelease } from './release-log.ts'
-import { MAX_AGE_MS, MAX_LAG_MS, MAX_RELEASES, ReleaseLog } from './release-log.ts'
+import {
+  type ConfirmedRelease,
+  MAX_AGE_MS,
+  MAX_LAG_MS,
+  MAX_RELEASES,
+  ReleaseLog,
+} from './release-log.ts'
 
 /** Lets renewals go first, and merges the events of several connections into one replay. */
 const REPLAY_DELAY_MS = 50

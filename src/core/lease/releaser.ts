@@ -3,13 +3,19 @@
  * must have expired. Abort signals do not stop a release, because a request without an owner would
  * block its queue.
  */
+
 import type { ReleaseCommand } from '../../contract.ts'
-import type { LeaseInstant, TimeoutInstant } from '../../runtime/instant.ts'
-import { addMs, DISTANT_PAST, NEVER } from '../../runtime/instant.ts'
-import type { Timing } from '../../runtime/timing.ts'
 import { getBackoffMs, isPermanentError, withJitter } from '../../errors/backoff.ts'
 import { getErrorCode } from '../../errors/error-info.ts'
 import type { Log } from '../../log/log.ts'
+import {
+  addMs,
+  DISTANT_PAST,
+  type LeaseInstant,
+  NEVER,
+  type TimeoutInstant,
+} from '../../runtime/instant.ts'
+import type { Timing } from '../../runtime/timing.ts'
 import type { Dispatcher, SendOptions } from '../dispatch/dispatcher.ts'
 import { ReleaseReplayer } from './release-replayer.ts'
 

@@ -5,9 +5,9 @@
  * time out. It leaves before it can claim its grant, and so does the next, so the lock stays idle.
  * With jitter on the timeouts, the waiters that reach the front are those that have time left.
  */
+
 import { MAX_PENDING_EVIDENCE_MS } from '../../contract.ts'
-import type { TimeoutInstant } from '../../runtime/instant.ts'
-import { addMs } from '../../runtime/instant.ts'
+import { addMs, type TimeoutInstant } from '../../runtime/instant.ts'
 
 const MAX_JITTER_MS = 500
 const MAX_JITTER_SHARE_OF_WAIT = 0.1

@@ -4,8 +4,8 @@
  * The two meet on a diagnostics channel, so the core imports no tracing library, and a tracer also
  * sees other copies of this package. Fields and methods may therefore be added, but never changed.
  */
-import type { Channel } from 'node:diagnostics_channel'
-import { channel } from 'node:diagnostics_channel'
+
+import { type Channel, channel } from 'node:diagnostics_channel'
 
 /** Receives a {@link TracedCall} at the start of each acquisition, in the caller's context. */
 export const traceChannel: Channel = channel('holdfast:trace')

@@ -1,8 +1,9 @@
 /** Encodes, decodes and formats the metadata that describes the owner of a request. */
+
 import type { BackendPolicy } from '../../contract.ts'
+import type { Runtime } from '../../runtime/runtime.ts'
 import { MAX_LABEL_LENGTH, stripControlChars, formatElapsed } from '../../util/format.ts'
 import { isObject } from '../../validation/validate.ts'
-import type { Runtime } from '../../runtime/runtime.ts'
 import type { LockType, ResolvedOptions } from './options.ts'
 
 /**

@@ -1,6 +1,6 @@
 /** The default policy, which suits a remote server. */
-import type { BackendPolicy } from '../../contract.ts'
-import { DEFAULT_TTL_MS } from '../../contract.ts'
+
+import { type BackendPolicy, DEFAULT_TTL_MS } from '../../contract.ts'
 
 const WAITER_TTL_MS = 120_000
 /**

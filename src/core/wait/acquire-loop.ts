@@ -5,18 +5,17 @@
  * command stays unknown, the loop starts a new attempt with a new owner token. Within an attempt,
  * the dispatcher may resend the command with the same token.
  */
+
+import { getErrorCode } from '../../errors/error-info.ts'
 import { LockBusyError, isRefusedTry } from '../../errors/errors.ts'
 import { captureContext } from '../../runtime/async-context.ts'
-import { getErrorCode } from '../../errors/error-info.ts'
-import type { AttemptDeps } from './acquire-attempt.ts'
-import { AcquireAttempt } from './acquire-attempt.ts'
-import type { AcquisitionDeps, Caller } from './acquisition.ts'
-import { Acquisition } from './acquisition.ts'
 import { emit } from '../lease/events.ts'
 import type { LeaseHandle } from '../lease/lease.ts'
+import type { AcquireFailure } from '../request/lock-trace.ts'
 import type { ResolvedOptions } from '../request/options.ts'
 import type { MetadataEncoder } from '../request/owner-info.ts'
-import type { AcquireFailure } from '../request/lock-trace.ts'
+import { AcquireAttempt, type AttemptDeps } from './acquire-attempt.ts'
+import { Acquisition, type AcquisitionDeps, type Caller } from './acquisition.ts'
 
 export interface AcquireDeps {
   readonly acquisition: AcquisitionDeps

@@ -10,8 +10,15 @@
  *    server's queue without any local waiter. The slots follow TCP's additive increase and
  *    multiplicative decrease, under which clients converge on equal shares.
  */
-import type { TimeoutInstant } from '../../runtime/instant.ts'
-import { addMs, DISTANT_PAST, earliest, msBetween, NEVER } from '../../runtime/instant.ts'
+
+import {
+  addMs,
+  DISTANT_PAST,
+  earliest,
+  msBetween,
+  NEVER,
+  type TimeoutInstant,
+} from '../../runtime/instant.ts'
 import type { CallDeadline } from '../request/call-deadline.ts'
 
 /**

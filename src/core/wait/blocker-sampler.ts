@@ -6,6 +6,7 @@
  * holder that accounts for more than half of a long wait is always found. The waiters of one
  * client share these reads.
  */
+
 import type { QueueSnapshot } from '../../contract.ts'
 import type { TimerHandle, TimerQueue } from '../../runtime/timer-queue.ts'
 import type { LockTrace } from '../request/lock-trace.ts'

@@ -7,13 +7,13 @@
  * `Acquisition.isContended`. Without one, in a known outage, or in the lock delay, the error is
  * `UNAVAILABLE`.
  */
-import type { HoldfastError } from '../../errors/errors.ts'
-import { LockBusyError, UnavailableError } from '../../errors/errors.ts'
+
 import { isServerError, isTimeout } from '../../errors/backoff.ts'
 import { getErrorMessage } from '../../errors/error-info.ts'
+import { type HoldfastError, LockBusyError, UnavailableError } from '../../errors/errors.ts'
 import { formatCount, formatDuration } from '../../util/format.ts'
-import type { ResolvedOptions } from '../request/options.ts'
 import type { ServerLoad } from '../dispatch/dispatcher.ts'
+import type { ResolvedOptions } from '../request/options.ts'
 import { LOCK_DELAY_CAUSE } from './lock-delay.ts'
 
 /** What is known about a caller when it gives up. */

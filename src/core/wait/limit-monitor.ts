@@ -2,13 +2,13 @@
  * Warns if other clients use a semaphore with another limit. The server accepts that, so that a
  * limit can change in a rolling deploy, and a mistyped one would otherwise go unnoticed.
  */
-import type { TimeoutInstant } from '../../runtime/instant.ts'
-import { addMs, DISTANT_PAST } from '../../runtime/instant.ts'
-import type { Clocks } from '../../runtime/runtime.ts'
+
 import type { Log } from '../../log/log.ts'
+import { WarningLimiter } from '../../log/warning-limiter.ts'
+import { addMs, DISTANT_PAST, type TimeoutInstant } from '../../runtime/instant.ts'
+import type { Clocks } from '../../runtime/runtime.ts'
 import type { ResolvedOptions } from '../request/options.ts'
 import { decodeOwnerInfo, formatOwner, readPermits } from '../request/owner-info.ts'
-import { WarningLimiter } from '../../log/warning-limiter.ts'
 
 /** A single read would miss a client that is deployed later, so each name is read this often. */
 const READ_INTERVAL_MS = 60_000

@@ -4,11 +4,10 @@
  * A caller is *skipped* if a later one gets a slot first. It leaves the line, so that it cannot run
  * after that call, but keeps waiting until it gives up.
  */
-import type { TimeoutInstant } from '../../runtime/instant.ts'
-import { NEVER } from '../../runtime/instant.ts'
+
+import { NEVER, type TimeoutInstant } from '../../runtime/instant.ts'
 import type { TimerHandle, TimerQueue } from '../../runtime/timer-queue.ts'
-import type { HeapNode } from '../../util/heap.ts'
-import { Heap } from '../../util/heap.ts'
+import { Heap, type HeapNode } from '../../util/heap.ts'
 import type { ParentLock } from '../request/owner-info.ts'
 
 export interface LocalWaiter {

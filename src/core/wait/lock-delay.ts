@@ -6,10 +6,9 @@
  * The server grants as usual, so the queue keeps its order and its format. The client only keeps a
  * grant from its caller: see `AcquireAttempt`.
  */
-import type { NewServerEvent } from '../../contract.ts'
-import { LOCK_DELAY_MS } from '../../contract.ts'
-import type { TimeoutInstant } from '../../runtime/instant.ts'
-import { DISTANT_PAST, NEVER } from '../../runtime/instant.ts'
+
+import { LOCK_DELAY_MS, type NewServerEvent } from '../../contract.ts'
+import { DISTANT_PAST, NEVER, type TimeoutInstant } from '../../runtime/instant.ts'
 import type { Timing } from '../../runtime/timing.ts'
 import { formatDuration } from '../../util/format.ts'
 

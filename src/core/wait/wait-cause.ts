@@ -1,7 +1,7 @@
 /** Tells a slow holder from overload, for the status of a lock and the advice of `LOCK_BUSY`. */
+
 import { formatElapsed } from '../../util/format.ts'
-import type { Participant } from '../request/owner-info.ts'
-import { isForeignOwner } from '../request/owner-info.ts'
+import { isForeignOwner, type Participant } from '../request/owner-info.ts'
 
 /** A hold that is longer than this share of a wait explains the wait. */
 const SLOW_HOLD_SHARE = 0.5

@@ -1,5 +1,5 @@
-import { ArgumentTypeError, HoldfastError } from '../../errors/errors.ts'
 import { getErrorMessage } from '../../errors/error-info.ts'
+import { ArgumentTypeError, HoldfastError } from '../../errors/errors.ts'
 import { formatDuration } from '../../util/format.ts'
 
 /** Creates the errors of one guarded transaction. */

@@ -12,6 +12,7 @@
  *
  * Each statement is a round trip, so user variables keep the previous settings on the server.
  */
+
 import type { Ending, SessionPlan } from './session.ts'
 import { isTransactionInProgress } from './sql-state.ts'
 import type { StatementSender } from './statement-sender.ts'

@@ -2,6 +2,7 @@
  * Refuses a guarded transaction inside another one of the same lock on the same database. It would
  * wait for the row lock of the enclosing transaction, which waits for it.
  */
+
 import { AsyncLocalStorage } from 'node:async_hooks'
 import { ArgumentTypeError } from '../../errors/errors.ts'
 

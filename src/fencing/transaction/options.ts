@@ -1,7 +1,7 @@
 import { ArgumentTypeError } from '../../errors/errors.ts'
 import { MAX_TIMER_MS } from '../../runtime/runtime.ts'
-import type { Duration } from '../../validation/duration.ts'
 import { describeValue } from '../../util/format.ts'
+import type { Duration } from '../../validation/duration.ts'
 import { checkOptionNames, parsePositiveDuration } from '../../validation/validate.ts'
 
 /** An isolation level of SQL, in the spelling of most clients or in that of Prisma. */

@@ -1,4 +1,5 @@
 /** Classifies the errors of PostgreSQL and MySQL, whichever driver or ORM reports them. */
+
 import { getErrorCode, getErrorMessage } from '../../errors/error-info.ts'
 
 /** The fields that lead to the driver's error in the errors of Prisma and other ORMs. */

@@ -1,12 +1,13 @@
 /** Conformance tests for `acquire`: which requests are granted, queued or rejected. */
+
 import assert from 'node:assert/strict'
 import type { AcquireResult } from '../../contract.ts'
-import type { TestCases } from './harness.ts'
 import {
+  assertDurationInRange,
   assertHeld,
   assertWaiting,
   READ_LOCK_OVERRIDES,
-  assertDurationInRange,
+  type TestCases,
   toRequestRef,
 } from './harness.ts'
 

@@ -1,8 +1,8 @@
 /** Conformance tests for batches: several commands in one `execute` call. */
+
 import assert from 'node:assert/strict'
 import type { Command } from '../../contract.ts'
-import type { TestCases } from './harness.ts'
-import { toRequestRef } from './harness.ts'
+import { type TestCases, toRequestRef } from './harness.ts'
 
 export const batchTests: TestCases = {
   'each command of a batch has its own result, in the order of the batch': async (harness) => {

@@ -1,4 +1,5 @@
 /** Conformance tests for `claimTimeoutMs`: what crashed waiters cost, and what live ones keep. */
+
 import assert from 'node:assert/strict'
 import type { AcceptedRequest, Harness, RequestOverrides, TestCases } from './harness.ts'
 

@@ -1,8 +1,14 @@
 /** Conformance tests for detached requests, which any backend instance can renew or release. */
+
 import assert from 'node:assert/strict'
 import type { Backend, LockRequest } from '../../contract.ts'
-import type { Harness, TestCases } from './harness.ts'
-import { READ_LOCK_OVERRIDES, assertHeld, toRequestRef } from './harness.ts'
+import {
+  assertHeld,
+  type Harness,
+  READ_LOCK_OVERRIDES,
+  type TestCases,
+  toRequestRef,
+} from './harness.ts'
 
 export const detachedTests: TestCases = {
   'a detached holder outlives its backend, and expires after its TTL': async (harness) => {

@@ -2,6 +2,7 @@
  * Conformance tests for backend events. Delivery is best effort, so these tests expect only the
  * events that a healthy server must deliver.
  */
+
 import assert from 'node:assert/strict'
 import type { Backend, QueueSnapshot } from '../../contract.ts'
 import type { AcceptedRequest, Harness, RequestOverrides, TestCases } from './harness.ts'

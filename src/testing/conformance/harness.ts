@@ -1,23 +1,25 @@
 /** The harness of the conformance tests: a fixture, a unique lock name and command helpers. */
+
 import assert from 'node:assert/strict'
-import type {
-  Backend,
-  RequestRef,
-  Command,
-  LockRequest,
-  HeldResult,
-  BackendEvent,
-  CommandResult,
-  QueueSnapshot,
-  RejectedResult,
-  RenewResult,
-  AcquireResult,
-  WaitingResult,
+import {
+  type AcquireResult,
+  type Backend,
+  type BackendEvent,
+  CLAIM_LEASE_FACTOR,
+  type Command,
+  type CommandResult,
+  type HeldResult,
+  type LockRequest,
+  MAX_CAPACITY,
+  type QueueSnapshot,
+  type RejectedResult,
+  type RenewResult,
+  type RequestRef,
+  type WaitingResult,
 } from '../../contract.ts'
-import { CLAIM_LEASE_FACTOR, MAX_CAPACITY } from '../../contract.ts'
 import { resolvePolicy } from '../../core/request/policy.ts'
-import { realRuntime } from '../../runtime/runtime.ts'
 import { getErrorCode } from '../../errors/error-info.ts'
+import { realRuntime } from '../../runtime/runtime.ts'
 
 /** Connects the conformance suite to the backend under test and to its server's clock. */
 export interface BackendFixture {

@@ -1,8 +1,14 @@
 /** Conformance tests for `inspect`, `list`, `forceRelease`, `diagnose` and `close`. */
+
 import assert from 'node:assert/strict'
 import type { QueueSnapshot } from '../../contract.ts'
-import type { AcceptedRequest, Harness, TestCases } from './harness.ts'
-import { READ_LOCK_OVERRIDES, assertDurationInRange } from './harness.ts'
+import {
+  type AcceptedRequest,
+  assertDurationInRange,
+  type Harness,
+  READ_LOCK_OVERRIDES,
+  type TestCases,
+} from './harness.ts'
 
 /** Names with characters that are special in paths, glob patterns, SQL and shell scripts. */
 const NAMES_WITH_SPECIAL_CHARS = [

@@ -1,7 +1,7 @@
 /** Conformance tests for `release`, including retention and tombstones. */
+
 import assert from 'node:assert/strict'
-import type { TestCases } from './harness.ts'
-import { assertWaiting, READ_LOCK_OVERRIDES } from './harness.ts'
+import { assertWaiting, READ_LOCK_OVERRIDES, type TestCases } from './harness.ts'
 
 export const releaseTests: TestCases = {
   'a released, expired, retained or unknown request cannot be renewed or released': async (

@@ -1,7 +1,7 @@
 /** Conformance tests for `renew` and for expiry. */
+
 import assert from 'node:assert/strict'
-import type { TestCases } from './harness.ts'
-import { assertHeld, assertWaiting, assertDurationInRange } from './harness.ts'
+import { assertDurationInRange, assertHeld, assertWaiting, type TestCases } from './harness.ts'
 
 export const renewTests: TestCases = {
   'a holder that is not renewed expires after its TTL, and not before': async (harness) => {

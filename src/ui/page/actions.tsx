@@ -1,8 +1,15 @@
 /** The buttons that change a lock or a job, and the dialog that confirms them. */
+
 import type { JSX } from 'preact'
 import { FORCE_RELEASE_RISK, RELEASE_STEPS } from '../../admin/statuses.ts'
-import type { ChangeOutcome, JobAction, JobRow, LockRow, PageParticipant } from '../api-types.ts'
-import { CHANGE_REQUEST } from '../api-types.ts'
+import {
+  CHANGE_REQUEST,
+  type ChangeOutcome,
+  type JobAction,
+  type JobRow,
+  type LockRow,
+  type PageParticipant,
+} from '../api-types.ts'
 import { page, resolveUrl, showFeedback } from './state.ts'
 
 /** Longer than a release request, with the readings around it. */

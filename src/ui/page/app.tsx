@@ -1,6 +1,6 @@
 /** The dashboard's browser application. It shows the latest snapshot, and keeps no history. */
-import type { JSX } from 'preact'
-import { render } from 'preact'
+
+import { type JSX, render } from 'preact'
 import { formatElapsed } from '../../util/format.ts'
 import { POLL_INTERVAL_MS } from '../api-types.ts'
 import { LOGO_DATA_URL } from '../icon.ts'

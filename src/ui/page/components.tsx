@@ -1,7 +1,7 @@
 /** The small components that the tables and the detail panel share. */
+
 import type { ComponentChildren, HTMLAttributes, JSX } from 'preact'
-import type { Status } from '../../admin/statuses.ts'
-import { STATUSES } from '../../admin/statuses.ts'
+import { type Status, STATUSES } from '../../admin/statuses.ts'
 import { escapeControlChars, formatCount, formatElapsed } from '../../util/format.ts'
 import type { JobRow, PageQuery, RowName, ShellCommand, WaiterCount } from '../api-types.ts'
 import { getAgeMs } from './poller.ts'

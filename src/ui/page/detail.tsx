@@ -1,10 +1,15 @@
 /** The detail panel of one lock, job or election. */
+
 import type { JSX } from 'preact'
 import { FORCE_RELEASE_RISK, RELEASE_STEPS, STATUSES } from '../../admin/statuses.ts'
 import { escapeControlChars, formatElapsed } from '../../util/format.ts'
 import type { DashboardSnapshot, LockRow } from '../api-types.ts'
-import type { HolderProps, WaiterProps } from './actions.tsx'
-import { ReleaseButtons, RemoveWaiterButton } from './actions.tsx'
+import {
+  type HolderProps,
+  ReleaseButtons,
+  RemoveWaiterButton,
+  type WaiterProps,
+} from './actions.tsx'
 import { Badge, Command, Facts, Link, RowLink, formatWaiterCount } from './components.tsx'
 import { JobDetail } from './job-detail.tsx'
 import { closeDetailPanel } from './state.ts'

@@ -1,4 +1,5 @@
 /** Describes a job in words, for its row and for its panel. */
+
 import { formatDuration, formatElapsed } from '../../util/format.ts'
 import { MINUTE_MS } from '../../util/time-units.ts'
 import type { PageJobAttempt, PageJobOperation } from '../api-types.ts'

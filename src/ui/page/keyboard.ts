@@ -1,4 +1,5 @@
 /** The page's keyboard shortcuts. */
+
 import { closeDetailPanel, navigate } from './state.ts'
 
 function moveRowFocus(by: number): void {

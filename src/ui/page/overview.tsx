@@ -1,16 +1,21 @@
 /** The totals, and the tables of locks, jobs and elections. */
+
 import type { ComponentChildren, JSX } from 'preact'
 import { describeNextStep } from '../../admin/next-step.ts'
 import { formatCount, formatElapsed } from '../../util/format.ts'
 import { MINUTE_MS } from '../../util/time-units.ts'
-import type { DashboardSnapshot, JobRow, LockRow, Row } from '../api-types.ts'
-import { DEFAULT_ORDER } from '../api-types.ts'
+import {
+  type DashboardSnapshot,
+  DEFAULT_ORDER,
+  type JobRow,
+  type LockRow,
+  type Row,
+} from '../api-types.ts'
 import { JobButtons } from './actions.tsx'
 import { Badge, Command, Link, ReadingAge, RowLink, formatWaiterCount } from './components.tsx'
 import { formatAge, formatPlanned, formatRunTime } from './job-text.ts'
 import { getQuery } from './state.ts'
-import type { Column } from './table.tsx'
-import { Table } from './table.tsx'
+import { type Column, Table } from './table.tsx'
 
 function withNote(content: ComponentChildren, note: string | undefined): JSX.Element {
   return (

@@ -1,8 +1,7 @@
 /** Fetches snapshots, and decides whether the one on the page is stale. */
-import type { DashboardSnapshot } from '../api-types.ts'
-import { POLL_INTERVAL_MS } from '../api-types.ts'
-import type { Staleness } from './state.ts'
-import { page, resolveUrl } from './state.ts'
+
+import { type DashboardSnapshot, POLL_INTERVAL_MS } from '../api-types.ts'
+import { page, resolveUrl, type Staleness } from './state.ts'
 
 const REQUEST_TIMEOUT_MS = 10_000
 /** A hidden page still polls, because its tab shows the number of problems. */

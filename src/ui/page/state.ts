@@ -1,4 +1,5 @@
 /** What the whole page shares. The view is kept in the URL, so that links and "back" work. */
+
 import type { DashboardSnapshot, PageQuery } from '../api-types.ts'
 
 /** Why the snapshot may no longer be true. */

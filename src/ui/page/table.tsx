@@ -1,9 +1,9 @@
 /** A sortable table. The server sorts and truncates its rows. */
+
 import type { ComponentChildren, JSX } from 'preact'
 import { STATUSES } from '../../admin/statuses.ts'
 import { formatCount } from '../../util/format.ts'
-import type { Row, TableData, TableName } from '../api-types.ts'
-import { DEFAULT_ORDER } from '../api-types.ts'
+import { DEFAULT_ORDER, type Row, type TableData, type TableName } from '../api-types.ts'
 import { Link } from './components.tsx'
 import { getQuery, navigate } from './state.ts'
 

@@ -1,9 +1,9 @@
 import dns from 'node:dns'
 import { expect, onTestFinished, test, vi } from 'vitest'
 import { connectToHost } from '../../../src/backend-kit/connection/connect-to-host.ts'
+import { getErrorMessage } from '../../../src/errors/error-info.ts'
 import { resolveHost } from '../../../src/runtime/dns.ts'
 import { realRuntime } from '../../../src/runtime/runtime.ts'
-import { getErrorMessage } from '../../../src/errors/error-info.ts'
 
 test('resolved addresses are unique, and alternate between IPv6 and IPv4', async () => {
   const records = ['::1', '::2', '::2', '::3', '10.0.0.1'].map((address) => ({

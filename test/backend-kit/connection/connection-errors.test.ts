@@ -1,7 +1,7 @@
 /** The advice in the error of a connection that cannot be opened. */
+
 import { once } from 'node:events'
-import type { AddressInfo, Socket } from 'node:net'
-import { createServer } from 'node:net'
+import { type AddressInfo, createServer, type Socket } from 'node:net'
 import { expect, onTestFinished, test } from 'vitest'
 import { connect } from '../../../src/index.ts'
 import { closeAfterTest } from '../../harness/helpers/cleanup.ts'

@@ -1,6 +1,7 @@
 /** Gives any text to the backends' URL parsers, and to the advice for other tools' strings. */
-import { parseFileUrl } from '../../../src/backends/file/url.ts'
+
 import { SCHEMES_BY_KIND } from '../../../src/backend-kit/backend-definition.ts'
+import { parseFileUrl } from '../../../src/backends/file/url.ts'
 import { createBackendForUrl } from '../../../src/connect/connect.ts'
 import { testUrlProperties } from '../../harness/helpers/url-properties.ts'
 

@@ -1,4 +1,5 @@
 /** What the dashboard, suggested commands and errors show of a URL. */
+
 import { expect, test } from 'vitest'
 import { connect as connectFile } from '../../../src/entry-points/file.ts'
 import { connect } from '../../../src/index.ts'

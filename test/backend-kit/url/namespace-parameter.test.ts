@@ -1,8 +1,8 @@
 import { describe, expect, test } from 'vitest'
+import { formatUrl } from '../../../src/backend-kit/url/format-url.ts'
 import { findCollectionName, normalizeMongoUrl } from '../../../src/backends/mongodb/url.ts'
 import { parseMysqlUrl } from '../../../src/backends/mysql/url.ts'
 import { parsePostgresUrl } from '../../../src/backends/postgres/url.ts'
-import { formatUrl } from '../../../src/backend-kit/url/format-url.ts'
 import { sqlGuard } from '../../../src/fencing/index.ts'
 
 const UNSAFE_NAMES = ['', 'a"b', "a'b", 'a`b', 'a$$b', 'a?', 'a b', 'a\n', 'a\0', 'a'.repeat(121)]

@@ -1,4 +1,5 @@
 /** A connection is never less secure than its URL asks, in the spelling of any driver. */
+
 import { afterEach, describe, expect, test, vi } from 'vitest'
 import { parseMysqlUrl } from '../../../src/backends/mysql/url.ts'
 import { parsePostgresUrl } from '../../../src/backends/postgres/url.ts'

@@ -1,4 +1,5 @@
 /** Thousands of concurrent acquisitions on real servers. test/core/exit.proc.test.ts covers Redis. */
+
 import { expect, test } from 'vitest'
 import { connect } from '../../../src/index.ts'
 import { BACKEND_SERVERS } from '../../harness/helpers/backend-servers.ts'

@@ -2,6 +2,7 @@
  * Connection set-up on every kind of server: Unix sockets, TLS, a wrong password, an unavailable
  * server, and an unexpected error. A new kind of server does not compile without a row here.
  */
+
 import {
   chmodSync,
   chownSync,
@@ -22,8 +23,9 @@ import { afterAll, beforeAll, describe, expect, onTestFinished, test, vi } from 
 import type { ServerKind } from '../../../src/backend-kit/backend-definition.ts'
 import type { Locks, Target } from '../../../src/index.ts'
 import { realRuntime } from '../../../src/runtime/runtime.ts'
-import { TcpProxy } from '../../harness/proxies/tcp-proxy.ts'
 import { connect } from '../../harness/connect.ts'
+import { closeAfterTest } from '../../harness/helpers/cleanup.ts'
+import { TcpProxy } from '../../harness/proxies/tcp-proxy.ts'
 import { ETCD, REDIS_SERVER, versionOf } from '../../harness/servers/binaries.ts'
 import { createCertificates } from '../../harness/servers/certificates.ts'
 import {
@@ -33,7 +35,6 @@ import {
   SINGLE_MONGODB,
 } from '../../harness/servers/database.ts'
 import { Etcd } from '../../harness/servers/etcd.ts'
-import { closeAfterTest } from '../../harness/helpers/cleanup.ts'
 import { freePort } from '../../harness/servers/free-port.ts'
 import { RedisServer } from '../../harness/servers/redis.ts'
 

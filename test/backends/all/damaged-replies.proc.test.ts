@@ -1,25 +1,26 @@
 /**
  * Like `damaged-replies.test.ts`, but damages the replies that the drivers get from real servers.
  */
+
 import { KubeConfig } from '@kubernetes/client-node'
 import { Collection, Db, FindCursor } from 'mongodb'
 import { afterEach, test, vi } from 'vitest'
-import { ConnectionPool } from '../../../src/backends/mysql/pool.ts'
-import { createBackend } from '../../../src/entry-points/store.ts'
 import { ApiClient } from '../../../src/backends/kubernetes/api-client.ts'
 import { createKubernetesStore } from '../../../src/backends/kubernetes/store.ts'
+import { ConnectionPool } from '../../../src/backends/mysql/pool.ts'
+import { createBackend } from '../../../src/entry-points/store.ts'
 import { SimulatedTime } from '../../../src/testing/simulated.ts'
 import { connect } from '../../harness/connect.ts'
+import { closeAfterTest } from '../../harness/helpers/cleanup.ts'
 import {
   HOSTILE_STRINGS,
   corrupt,
   expectResultsOrHoldfastErrors,
   pick,
 } from '../../harness/helpers/corruption.ts'
+import { SEED, RUN_MULTIPLIER } from '../../harness/helpers/settings.ts'
 import { DatabaseServer, MARIADB, MONGODB } from '../../harness/servers/database.ts'
 import { KubernetesServer } from '../../harness/servers/kubernetes.ts'
-import { SEED, RUN_MULTIPLIER } from '../../harness/helpers/settings.ts'
-import { closeAfterTest } from '../../harness/helpers/cleanup.ts'
 import { startMariadb } from '../../harness/servers/mariadb.ts'
 
 const { random } = new SimulatedTime(SEED).runtime()

@@ -6,6 +6,7 @@
  * MySQL, MongoDB and Kubernetes are in `damaged-replies.proc.test.ts`, and gRPC in
  * `etcd/grpc/connection.test.ts`.
  */
+
 import {
   appendFileSync,
   existsSync,
@@ -19,14 +20,16 @@ import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { setImmediate } from 'node:timers/promises'
 import { expect, onTestFinished, test } from 'vitest'
-import { CasBackend } from '../../../src/store/backend.ts'
-import type { Store, WriteRequest } from '../../../src/store/store.ts'
 import type { Connection as EtcdConnection } from '../../../src/backends/etcd/grpc/connection.ts'
 import { grpcStatusToError } from '../../../src/backends/etcd/grpc/errors.ts'
-import { EtcdBackend, EtcdClient } from '../../../src/backends/etcd/index.ts'
 import * as codecs from '../../../src/backends/etcd/grpc/proto/etcd_pb.ts'
-import type { Method, MessageInit, RpcRequest } from '../../../src/backends/etcd/grpc/rpc.ts'
-import { decodeResponse } from '../../../src/backends/etcd/grpc/rpc.ts'
+import {
+  decodeResponse,
+  type MessageInit,
+  type Method,
+  type RpcRequest,
+} from '../../../src/backends/etcd/grpc/rpc.ts'
+import { EtcdBackend, EtcdClient } from '../../../src/backends/etcd/index.ts'
 import { encodeChecksummed } from '../../../src/backends/file/log-line.ts'
 import {
   decodeVersionFile,
@@ -41,10 +44,12 @@ import { SentinelClient } from '../../../src/backends/redis/topology/sentinel.ts
 import type { Backend, Command, Op } from '../../../src/contract.ts'
 import { decodeOwnerInfo, describeOverdueHolder } from '../../../src/core/request/owner-info.ts'
 import { LockBusyError } from '../../../src/errors/errors.ts'
-import type { Runtime } from '../../../src/runtime/runtime.ts'
-import { sleepFor } from '../../../src/runtime/runtime.ts'
+import { type Runtime, sleepFor } from '../../../src/runtime/runtime.ts'
+import { CasBackend } from '../../../src/store/backend.ts'
+import type { Store, WriteRequest } from '../../../src/store/store.ts'
 import { SimulatedTime } from '../../../src/testing/simulated.ts'
 import { connect } from '../../harness/connect.ts'
+import { closeAfterTest } from '../../harness/helpers/cleanup.ts'
 import {
   HOSTILE_STRINGS,
   corrupt,
@@ -54,7 +59,6 @@ import {
   pick,
 } from '../../harness/helpers/corruption.ts'
 import { SEED, RUN_MULTIPLIER } from '../../harness/helpers/settings.ts'
-import { closeAfterTest } from '../../harness/helpers/cleanup.ts'
 
 const QUIET = { logger: { debug() {}, warn() {} } }
 const METADATA = JSON.stringify({

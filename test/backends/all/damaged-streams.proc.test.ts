@@ -2,22 +2,22 @@
  * Injects messages into the connections of a waiter. An exception that escapes from a driver's
  * parser would end an application's process, and fails this file.
  */
+
 import { once } from 'node:events'
-import type { AddressInfo, Socket } from 'node:net'
-import { connect as connectTcp, createServer } from 'node:net'
+import { type AddressInfo, connect as connectTcp, createServer, type Socket } from 'node:net'
 import { pipeline } from 'node:stream'
 import { Redis as Redis5 } from 'ioredis5'
 import postgres from 'postgres'
 import { createClient } from 'redis'
 import { describe, expect, onTestFinished, test } from 'vitest'
-import { connect } from '../../harness/connect.ts'
-import { DatabaseServer, MARIADB, MONGODB, POSTGRES } from '../../harness/servers/database.ts'
-import { startMariadb } from '../../harness/servers/mariadb.ts'
-import { RedisServer } from '../../harness/servers/redis.ts'
 import { connectToFirstWritableServer } from '../../../src/backends/postgres/connection.ts'
 import { PostgresBackend } from '../../../src/backends/postgres/index.ts'
 import { parsePostgresUrl } from '../../../src/backends/postgres/url.ts'
+import { connect } from '../../harness/connect.ts'
 import { closeAfterTest } from '../../harness/helpers/cleanup.ts'
+import { DatabaseServer, MARIADB, MONGODB, POSTGRES } from '../../harness/servers/database.ts'
+import { startMariadb } from '../../harness/servers/mariadb.ts'
+import { RedisServer } from '../../harness/servers/redis.ts'
 
 interface Scenario {
   readonly url: string

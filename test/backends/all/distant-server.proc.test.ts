@@ -1,8 +1,9 @@
 /** A healthy server, behind a network with a long round trip. */
+
 import { test } from 'vitest'
 import { connect } from '../../../src/index.ts'
-import { TcpProxy } from '../../harness/proxies/tcp-proxy.ts'
 import { BACKEND_SERVERS } from '../../harness/helpers/backend-servers.ts'
+import { TcpProxy } from '../../harness/proxies/tcp-proxy.ts'
 
 const ROUND_TRIP_MS = 500
 

@@ -1,9 +1,10 @@
 /** The checks of an account that may use only its own namespace. Every backend shares them. */
+
 import { expect } from 'vitest'
-import { connect } from '../../harness/connect.ts'
 import type { Locks } from '../../../src/index.ts'
-import { DAILY as DAILY_FLAGS, CliSandbox } from '../../harness/helpers/cli.ts'
+import { connect } from '../../harness/connect.ts'
 import { closeAfterTest } from '../../harness/helpers/cleanup.ts'
+import { DAILY as DAILY_FLAGS, CliSandbox } from '../../harness/helpers/cli.ts'
 import { DAILY } from '../../harness/helpers/jobs.ts'
 
 /** Long enough that no lease or request ends because the machine is busy. */

@@ -2,6 +2,7 @@
  * An operator or a tool deletes the lock data with ordinary commands while a lock is held. No
  * connection closes.
  */
+
 import { execFile } from 'node:child_process'
 import { promisify } from 'node:util'
 import { MongoClient } from 'mongodb'
@@ -9,10 +10,9 @@ import { createConnection } from 'mysql2/promise'
 import pg from 'pg'
 import { afterAll, beforeAll, describe, expect, test } from 'vitest'
 import { connect } from '../../../src/index.ts'
-import type { BackendServer } from '../../harness/helpers/backend-servers.ts'
-import { BACKEND_SERVERS } from '../../harness/helpers/backend-servers.ts'
-import { ETCDCTL, REDIS_CLI } from '../../harness/servers/binaries.ts'
+import { BACKEND_SERVERS, type BackendServer } from '../../harness/helpers/backend-servers.ts'
 import { closeAfterTest } from '../../harness/helpers/cleanup.ts'
+import { ETCDCTL, REDIS_CLI } from '../../harness/servers/binaries.ts'
 
 const shellCommand = (buildCommand: (url: URL) => string) => (url: string) =>
   promisify(execFile)('sh', ['-c', buildCommand(new URL(url))])

@@ -1,4 +1,5 @@
 /** The token of a detached lease often comes from an HTTP request, so it is untrusted input. */
+
 import { Redis } from 'ioredis'
 import { MongoClient } from 'mongodb'
 import { createConnection } from 'mysql2/promise'
@@ -11,8 +12,7 @@ import { decodeOwnerInfo } from '../../../src/core/request/owner-info.ts'
 import { bindSecret, deriveOwnerToken } from '../../../src/core/request/owner-token.ts'
 import type { StoredRecord } from '../../../src/jobs/records.ts'
 import { connect } from '../../harness/connect.ts'
-import type { BackendServer } from '../../harness/helpers/backend-servers.ts'
-import { BACKEND_SERVERS } from '../../harness/helpers/backend-servers.ts'
+import { BACKEND_SERVERS, type BackendServer } from '../../harness/helpers/backend-servers.ts'
 import { closeAfterTest } from '../../harness/helpers/cleanup.ts'
 import { bindCommands } from '../../harness/helpers/commands.ts'
 import { DAILY } from '../../harness/helpers/jobs.ts'

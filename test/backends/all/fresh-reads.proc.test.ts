@@ -1,4 +1,5 @@
 /** A command sees every write that was confirmed before it, even if an older read is in flight. */
+
 import { setImmediate } from 'node:timers/promises'
 import { test } from 'vitest'
 import { createBackendForUrl } from '../../../src/connect/connect.ts'

@@ -1,13 +1,13 @@
 /** `ping` on every backend, with a server that replies, refuses writes, hangs and is down. */
+
 import { expect, onTestFinished, test } from 'vitest'
-import type { Locks } from '../../../src/index.ts'
-import { connect } from '../../../src/index.ts'
+import { connect, type Locks } from '../../../src/index.ts'
+import { BACKEND_SERVERS } from '../../harness/helpers/backend-servers.ts'
+import { closeAfterTest } from '../../harness/helpers/cleanup.ts'
 import { TcpProxy } from '../../harness/proxies/tcp-proxy.ts'
 import { commandMongodb, queryMysql, queryPostgres } from '../../harness/servers/admin.ts'
 import { sendCommand } from '../../harness/servers/redis-groups.ts'
 import { NO_SMALL_DISK, SmallDisk } from '../../harness/servers/small-disk.ts'
-import { BACKEND_SERVERS } from '../../harness/helpers/backend-servers.ts'
-import { closeAfterTest } from '../../harness/helpers/cleanup.ts'
 
 const UNAVAILABLE = { code: 'UNAVAILABLE' }
 

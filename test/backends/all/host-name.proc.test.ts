@@ -1,15 +1,15 @@
 /** A host name with several addresses. For etcd, see `etcd/grpc/endpoint.proc.test.ts`. */
+
+import { Redis } from 'ioredis'
 import { createConnection } from 'mysql2/promise'
 import postgresJs from 'postgres'
 import { createClient } from 'redis'
-import { Redis } from 'ioredis'
-import type { TestContext } from 'vitest'
-import { describe, expect, test } from 'vitest'
+import { describe, expect, test, type TestContext } from 'vitest'
 import type { Target } from '../../../src/index.ts'
 import { connect } from '../../harness/connect.ts'
-import { DatabaseServer, MARIADB, POSTGRES } from '../../harness/servers/database.ts'
 import { closeAfterFile } from '../../harness/helpers/cleanup.ts'
 import { HAS_LOOPBACK_RANGE, HostName } from '../../harness/helpers/host-name.ts'
+import { DatabaseServer, MARIADB, POSTGRES } from '../../harness/servers/database.ts'
 import { RedisServer } from '../../harness/servers/redis.ts'
 import { startPostgresStandby } from '../../harness/servers/replication.ts'
 

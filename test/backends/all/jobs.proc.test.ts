@@ -1,16 +1,15 @@
 /** Scheduled jobs on every backend, with one client per replica. */
+
 import { setTimeout as sleep } from 'node:timers/promises'
 import { afterAll, beforeAll, describe, expect, test } from 'vitest'
-import type { JobContext, Locks } from '../../../src/index.ts'
-import { connect } from '../../../src/index.ts'
-import { realRuntime } from '../../../src/runtime/runtime.ts'
 import { createBackendForUrl } from '../../../src/connect/connect.ts'
-import type { BackendServer } from '../../harness/helpers/backend-servers.ts'
-import { BACKEND_SERVERS } from '../../harness/helpers/backend-servers.ts'
-import { collectWarnings } from '../../harness/helpers/world.ts'
-import { bindCommands } from '../../harness/helpers/commands.ts'
+import { connect, type JobContext, type Locks } from '../../../src/index.ts'
+import { realRuntime } from '../../../src/runtime/runtime.ts'
+import { BACKEND_SERVERS, type BackendServer } from '../../harness/helpers/backend-servers.ts'
 import { closeAfterTest } from '../../harness/helpers/cleanup.ts'
+import { bindCommands } from '../../harness/helpers/commands.ts'
 import { DAILY } from '../../harness/helpers/jobs.ts'
+import { collectWarnings } from '../../harness/helpers/world.ts'
 
 const DAY_MS = 86_400_000
 const EVERY_SECOND = { cron: '* * * * * *' }

@@ -1,4 +1,5 @@
 /** A listing takes few pages, and each page has a bounded size. */
+
 import { Redis } from 'ioredis'
 import { expect, test } from 'vitest'
 import { createEtcdBackend } from '../../../src/backends/etcd/index.ts'

@@ -1,9 +1,9 @@
 /** MySQL and MongoDB keep unused names for a day. No query of a listing reads them all. */
+
 import { readFile, truncate } from 'node:fs/promises'
 import { join } from 'node:path'
 import { MongoClient } from 'mongodb'
-import type { RowDataPacket } from 'mysql2/promise'
-import { createConnection } from 'mysql2/promise'
+import { createConnection, type RowDataPacket } from 'mysql2/promise'
 import { describe, expect, onTestFinished, test } from 'vitest'
 import { createMongoBackend } from '../../../src/backends/mongodb/index.ts'
 import { createMysqlBackend } from '../../../src/backends/mysql/index.ts'

@@ -1,11 +1,12 @@
 /** Outages in which the server is silent: the order of the waiters, and the caller's error. */
+
 import { setTimeout as sleep } from 'node:timers/promises'
 import { expect, test } from 'vitest'
 import { connect } from '../../../src/index.ts'
 import { eventually } from '../../harness/clocks/host-clock.ts'
-import { TcpProxy } from '../../harness/proxies/tcp-proxy.ts'
 import { BACKEND_SERVERS } from '../../harness/helpers/backend-servers.ts'
 import { closeAfterTest } from '../../harness/helpers/cleanup.ts'
+import { TcpProxy } from '../../harness/proxies/tcp-proxy.ts'
 
 const WAITER_COUNT = 6
 /** Longer than a waiter's TTL of 6 s. */

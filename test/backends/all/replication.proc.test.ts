@@ -4,14 +4,14 @@
  * Each test cuts the replication link, sends each command several times, fails over, and looks for
  * a success that the new primary does not know.
  */
+
 import { setTimeout as sleep } from 'node:timers/promises'
 import { MongoClient } from 'mongodb'
-import type { RowDataPacket } from 'mysql2/promise'
-import { createConnection } from 'mysql2/promise'
-import type { TestContext } from 'vitest'
-import { test } from 'vitest'
+import { createConnection, type RowDataPacket } from 'mysql2/promise'
+import { test, type TestContext } from 'vitest'
 import { createBackendForUrl } from '../../../src/connect/connect.ts'
 import type { Backend, Command, LockRequest } from '../../../src/contract.ts'
+import { createRequest, executeSingle } from '../../harness/helpers/commands.ts'
 import { TcpProxy } from '../../harness/proxies/tcp-proxy.ts'
 import { queryPostgres } from '../../harness/servers/admin.ts'
 import {
@@ -27,7 +27,6 @@ import { Etcd } from '../../harness/servers/etcd.ts'
 import { startMariadb } from '../../harness/servers/mariadb.ts'
 import { ReplicaGroup } from '../../harness/servers/redis-groups.ts'
 import { startMariadbReplication, startPostgresStandby } from '../../harness/servers/replication.ts'
-import { createRequest, executeSingle } from '../../harness/helpers/commands.ts'
 
 const HOUR_MS = 3_600_000
 const ATTEMPTS = 3

@@ -1,4 +1,5 @@
 /** What each public method does if it is called while its server restarts. */
+
 import { readFileSync } from 'node:fs'
 import { expect, test, vi } from 'vitest'
 import type { Locks } from '../../../src/index.ts'

@@ -2,21 +2,21 @@
  * A server rejects a write, and its driver adds the statement to the error. Errors go into logs, so
  * they must contain no owner token.
  */
+
 import { inspect } from 'node:util'
 import { PGlite } from '@electric-sql/pglite'
 import { MongoClient } from 'mongodb'
-import type { RowDataPacket } from 'mysql2/promise'
-import { createConnection } from 'mysql2/promise'
+import { createConnection, type RowDataPacket } from 'mysql2/promise'
 import pg from 'pg'
 import { expect, test, vi } from 'vitest'
 import { connect } from '../../harness/connect.ts'
+import { closeAfterTest } from '../../harness/helpers/cleanup.ts'
 import {
   DatabaseServer,
   MARIADB,
   POSTGRES,
   SINGLE_MONGODB,
 } from '../../harness/servers/database.ts'
-import { closeAfterTest } from '../../harness/helpers/cleanup.ts'
 import { startMariadb } from '../../harness/servers/mariadb.ts'
 
 type Client = NonNullable<Parameters<typeof connect>[0]>

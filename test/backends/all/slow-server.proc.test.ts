@@ -1,4 +1,5 @@
 /** The guarantee for a server that is slow, but answers each request. */
+
 import { test } from 'vitest'
 import { connect } from '../../../src/index.ts'
 import { BACKEND_SERVERS } from '../../harness/helpers/backend-servers.ts'

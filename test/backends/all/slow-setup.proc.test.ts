@@ -1,16 +1,17 @@
 /** A connection set-up or a login that takes longer than the client's timeouts still finishes. */
+
 import dns from 'node:dns'
 import { createClient } from 'redis'
 import { afterAll, expect, test, vi } from 'vitest'
-import { TcpProxy } from '../../harness/proxies/tcp-proxy.ts'
 import { openConnection } from '../../../src/backends/etcd/grpc/connection.ts'
 import { EtcdBackend, EtcdClient } from '../../../src/backends/etcd/index.ts'
 import type { Target } from '../../../src/index.ts'
 import { realRuntime, sleepFor } from '../../../src/runtime/runtime.ts'
 import { connect } from '../../harness/connect.ts'
+import { closeAfterFile } from '../../harness/helpers/cleanup.ts'
+import { TcpProxy } from '../../harness/proxies/tcp-proxy.ts'
 import { DatabaseServer, POSTGRES } from '../../harness/servers/database.ts'
 import { Etcd } from '../../harness/servers/etcd.ts'
-import { closeAfterFile } from '../../harness/helpers/cleanup.ts'
 import { startSingleNodeCluster } from '../../harness/servers/redis-groups.ts'
 import { RedisServer } from '../../harness/servers/redis.ts'
 

@@ -1,10 +1,11 @@
 /** A user's etcd transactions, with the condition that a lease is still held. */
+
 import * as fc from 'fast-check'
 import { expect, test } from 'vitest'
-import type { Lease, Locks, MultiLease } from '../../../src/index.ts'
 import { etcdConditions } from '../../../src/fencing/index.ts'
-import { Etcd, connectWithLongTimeout } from '../../harness/servers/etcd.ts'
+import type { Lease, Locks, MultiLease } from '../../../src/index.ts'
 import { closeAfterFile, closeAfterTest } from '../../harness/helpers/cleanup.ts'
+import { Etcd, connectWithLongTimeout } from '../../harness/servers/etcd.ts'
 
 const cluster = closeAfterFile(await Etcd.start())
 

@@ -1,13 +1,16 @@
 /** The findings of `diagnose` that depend on the state of a real server. */
+
 import { expect, test } from 'vitest'
-import type { EtcdConnectionFactory } from '../../../src/backends/etcd/grpc/connection.ts'
-import { openConnection } from '../../../src/backends/etcd/grpc/connection.ts'
+import {
+  type EtcdConnectionFactory,
+  openConnection,
+} from '../../../src/backends/etcd/grpc/connection.ts'
 import { EtcdError, GRPC_STATUS } from '../../../src/backends/etcd/grpc/errors.ts'
 import { EtcdBackend, EtcdClient } from '../../../src/backends/etcd/index.ts'
-import { connect as connectBackend } from '../../harness/connect.ts'
-import { Etcd, LONG_TIMEOUT, connectWithLongTimeout } from '../../harness/servers/etcd.ts'
 import { expectLock, extract, getCommands, runEtcdctlCommand } from '../../docs/advice/helpers.ts'
+import { connect as connectBackend } from '../../harness/connect.ts'
 import { closeAfterTest } from '../../harness/helpers/cleanup.ts'
+import { Etcd, LONG_TIMEOUT, connectWithLongTimeout } from '../../harness/servers/etcd.ts'
 
 async function diagnose(url: string, check: string) {
   return (await closeAfterTest(connectWithLongTimeout(url)).admin.diagnose()).filter(

@@ -1,4 +1,5 @@
 /** The findings of `diagnose` for each version of etcd. */
+
 import { expect, test } from 'vitest'
 import { checkVersion } from '../../../src/backends/etcd/diagnose.ts'
 

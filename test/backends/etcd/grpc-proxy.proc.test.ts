@@ -1,22 +1,27 @@
 /** Locks through `etcd grpc-proxy`, which differs from a member in watches, leases and errors. */
+
 import { expect, test, vi } from 'vitest'
-import type { EtcdConnectionFactory } from '../../../src/backends/etcd/grpc/connection.ts'
-import { openConnection } from '../../../src/backends/etcd/grpc/connection.ts'
+import {
+  type EtcdConnectionFactory,
+  openConnection,
+} from '../../../src/backends/etcd/grpc/connection.ts'
 import {
   EtcdError,
   GRPC_STATUS,
   toEtcdBackendError,
   grpcStatusToError,
 } from '../../../src/backends/etcd/grpc/errors.ts'
+import type { Message, MessageInit } from '../../../src/backends/etcd/grpc/rpc.ts'
+import { Watches } from '../../../src/backends/etcd/grpc/watches.ts'
 import { EtcdBackend, EtcdClient } from '../../../src/backends/etcd/index.ts'
 import { getPrefixRange } from '../../../src/backends/etcd/queue/keys.ts'
 import { EtcdLeases } from '../../../src/backends/etcd/queue/leases.ts'
-import type { Message, MessageInit } from '../../../src/backends/etcd/grpc/rpc.ts'
-import { Watches } from '../../../src/backends/etcd/grpc/watches.ts'
 import type { LockRequest } from '../../../src/contract.ts'
 import { LeaseClock } from '../../../src/runtime/lease-clock.ts'
 import { realRuntime } from '../../../src/runtime/runtime.ts'
 import { connect } from '../../harness/connect.ts'
+import { closeAfterFile, closeAfterTest } from '../../harness/helpers/cleanup.ts'
+import { bindCommands, createRequest } from '../../harness/helpers/commands.ts'
 import {
   Etcd,
   LONG_TIMEOUT,
@@ -24,8 +29,6 @@ import {
   readRequestKeyValue,
   startGrpcProxy,
 } from '../../harness/servers/etcd.ts'
-import { closeAfterFile, closeAfterTest } from '../../harness/helpers/cleanup.ts'
-import { bindCommands, createRequest } from '../../harness/helpers/commands.ts'
 
 const etcd = closeAfterFile(await Etcd.start())
 const proxy = closeAfterFile(await startGrpcProxy(etcd))

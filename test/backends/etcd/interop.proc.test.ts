@@ -1,4 +1,5 @@
 /** holdfast in one queue with `etcdctl` and with a Go program that uses etcd's own recipes. */
+
 import { execFile, spawn, spawnSync } from 'node:child_process'
 import { appendFileSync, mkdtempSync, readFileSync, rmSync, writeFileSync } from 'node:fs'
 import { tmpdir } from 'node:os'
@@ -11,13 +12,13 @@ import { EtcdClient } from '../../../src/backends/etcd/index.ts'
 import { getPrefixRange } from '../../../src/backends/etcd/queue/keys.ts'
 import type { LeaseHandle } from '../../../src/core/lease/lease.ts'
 import type { Lease, Locks } from '../../../src/index.ts'
-import { CliProcess } from '../../harness/helpers/cli.ts'
-import { ETCDCTL } from '../../harness/servers/binaries.ts'
 import type { TestOptions } from '../../harness/connect.ts'
-import { Etcd, connectWithLongTimeout } from '../../harness/servers/etcd.ts'
-import { closeAfterFile, closeAfterTest } from '../../harness/helpers/cleanup.ts'
-import { killOnExit } from '../../harness/processes/kill-on-exit.ts'
 import { REFUSED } from '../../harness/helpers/busy-errors.ts'
+import { closeAfterFile, closeAfterTest } from '../../harness/helpers/cleanup.ts'
+import { CliProcess } from '../../harness/helpers/cli.ts'
+import { killOnExit } from '../../harness/processes/kill-on-exit.ts'
+import { ETCDCTL } from '../../harness/servers/binaries.ts'
+import { Etcd, connectWithLongTimeout } from '../../harness/servers/etcd.ts'
 
 const cluster = closeAfterFile(await Etcd.start())
 const endpoint = cluster.endpoints[0]!

@@ -3,6 +3,7 @@
  * is being written or removed must not look a week old. Each TTL costs a call, so a replica must not
  * ask for it on every read.
  */
+
 import { EventEmitter, once } from 'node:events'
 import { expect, test, vi } from 'vitest'
 import type { Method } from '../../../src/backends/etcd/grpc/rpc.ts'

@@ -1,11 +1,12 @@
 /** Calls to a real cluster whose Raft leader changes or is missing. */
+
 import { expect, test } from 'vitest'
 import { EtcdClient } from '../../../src/backends/etcd/index.ts'
 import { realRuntime } from '../../../src/runtime/runtime.ts'
+import { closeAfterTest } from '../../harness/helpers/cleanup.ts'
 import { TcpProxy } from '../../harness/proxies/tcp-proxy.ts'
 import { waitForLeader } from '../../harness/servers/etcd-leader.ts'
 import { Etcd } from '../../harness/servers/etcd.ts'
-import { closeAfterTest } from '../../harness/helpers/cleanup.ts'
 
 const PUT = { key: Buffer.from('key') }
 

@@ -1,8 +1,9 @@
 /** A user whose role may use only the keys under one prefix. */
+
 import { expect, test } from 'vitest'
-import { Etcd, connectWithLongTimeout } from '../../harness/servers/etcd.ts'
 import { etcdConditions } from '../../../src/fencing/index.ts'
 import { closeAfterFile, closeAfterTest } from '../../harness/helpers/cleanup.ts'
+import { Etcd, connectWithLongTimeout } from '../../harness/servers/etcd.ts'
 import { expectEverythingWorks, expectSeparateNamespaces } from '../all/expect-namespaces.ts'
 
 const etcd = closeAfterFile(await Etcd.start(1, { args: ['--bcrypt-cost=4'] }))

@@ -2,14 +2,14 @@
  * Authentication and TLS: minimal permissions, expiring auth tokens, certificates, and what
  * `diagnose` reports.
  */
+
 import { execFile } from 'node:child_process'
 import { mkdtempSync, rmSync } from 'node:fs'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { setTimeout as sleep } from 'node:timers/promises'
 import { promisify } from 'node:util'
-import type { TestContext } from 'vitest'
-import { describe, expect, test, vi } from 'vitest'
+import { describe, expect, test, type TestContext, vi } from 'vitest'
 import { openConnection } from '../../../src/backends/etcd/grpc/connection.ts'
 import {
   GRPC_STATUS,
@@ -18,22 +18,21 @@ import {
   grpcStatusToError,
 } from '../../../src/backends/etcd/grpc/errors.ts'
 import { EtcdBackend, EtcdClient } from '../../../src/backends/etcd/index.ts'
-import type { Backend, LockRequest } from '../../../src/contract.ts'
-import { MAX_CAPACITY } from '../../../src/contract.ts'
 import { createBackendForUrl } from '../../../src/connect/connect.ts'
+import { type Backend, type LockRequest, MAX_CAPACITY } from '../../../src/contract.ts'
 import type { Lease, Locks } from '../../../src/index.ts'
 import { realRuntime } from '../../../src/runtime/runtime.ts'
 import { readPage } from '../../../tools/docs/pages.ts'
+import { connect } from '../../harness/connect.ts'
+import { recordBackendEvents, bindCommands } from '../../harness/helpers/commands.ts'
 import { ETCD, versionOf } from '../../harness/servers/binaries.ts'
 import { createCertificates } from '../../harness/servers/certificates.ts'
-import { connect } from '../../harness/connect.ts'
 import {
   Etcd,
   LONG_TIMEOUT,
   connectWithLongTimeout,
   startGrpcProxy,
 } from '../../harness/servers/etcd.ts'
-import { recordBackendEvents, bindCommands } from '../../harness/helpers/commands.ts'
 
 /** A token that expires between the login and its first use would look like a wrong password. */
 const TOKEN_TTL_SECONDS = 10

@@ -1,4 +1,5 @@
 /** A store after a reboot, with another clock, or in another time namespace. */
+
 import { spawn } from 'node:child_process'
 import { once } from 'node:events'
 import {
@@ -16,9 +17,9 @@ import { join } from 'node:path'
 import { describe, expect, onTestFinished, test, vi } from 'vitest'
 import type { FileClock } from '../../../src/backends/file/clock.ts'
 import type { FileOptions } from '../../../src/backends/file/index.ts'
-import type { Backend } from '../../../src/contract.ts'
-import { connect } from '../../../src/connect/connect.ts'
 import { Peers } from '../../../src/backends/file/peers.ts'
+import { connect } from '../../../src/connect/connect.ts'
+import type { Backend } from '../../../src/contract.ts'
 import { NO_BOOT_ID } from '../../../src/runtime/platform.ts'
 import { realRuntime } from '../../../src/runtime/runtime.ts'
 import { bindCommands } from '../../harness/helpers/commands.ts'

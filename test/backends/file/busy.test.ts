@@ -2,17 +2,18 @@
  * Processes of one machine that are alive but do not renew, with default options. Time is
  * simulated. Files and sockets are real.
  */
+
 import { expect, test } from 'vitest'
-import type { LockRequest } from '../../../src/contract.ts'
 import type { FileClock } from '../../../src/backends/file/clock.ts'
 import { LOCAL_POLICY } from '../../../src/backends/file/policy.ts'
 import { memoryBackend } from '../../../src/backends/memory/index.ts'
+import type { LockRequest } from '../../../src/contract.ts'
 import { getSinceRenewalMsIfOverdue } from '../../../src/core/request/owner-info.ts'
 import type { ConnectOptions, Locks } from '../../../src/index.ts'
-import { connect } from '../../harness/connect.ts'
 import { SimulatedTime } from '../../../src/testing/simulated.ts'
-import { trackOutcome, collectWarnings } from '../../harness/helpers/world.ts'
+import { connect } from '../../harness/connect.ts'
 import { interceptCommands } from '../../harness/helpers/commands.ts'
+import { trackOutcome, collectWarnings } from '../../harness/helpers/world.ts'
 import { createTestStore } from './helpers/test-store.ts'
 
 const MINUTE_MS = 60_000

@@ -1,4 +1,5 @@
 /** A dead holder's lock is kept while its children run, and is freed when they have exited. */
+
 import { execFileSync, spawn, spawnSync } from 'node:child_process'
 import { once } from 'node:events'
 import { readFileSync } from 'node:fs'
@@ -12,10 +13,14 @@ import {
   identifySelf,
 } from '../../../src/backends/file/processes.ts'
 import { until } from '../../harness/clocks/host-clock.ts'
-import { PID_NAMESPACE, requireNamespaces } from '../../harness/helpers/namespaces.ts'
-import type { Worker } from '../../harness/helpers/workers.ts'
-import { startWorker, startWorkers, createTempDirectory } from '../../harness/helpers/workers.ts'
 import { TIMED_OUT } from '../../harness/helpers/busy-errors.ts'
+import { PID_NAMESPACE, requireNamespaces } from '../../harness/helpers/namespaces.ts'
+import {
+  createTempDirectory,
+  startWorker,
+  startWorkers,
+  type Worker,
+} from '../../harness/helpers/workers.ts'
 
 const IMPORT = `import { connect } from '${pathToFileURL('dist/index.js').href}'
   import { spawn } from 'node:child_process'`

@@ -1,4 +1,5 @@
 /** The wall clock from which fencing tokens are derived. */
+
 import { expect, test } from 'vitest'
 import { PreciseWallClock } from '../../../src/backends/file/clock.ts'
 

@@ -1,4 +1,5 @@
 /** The same damage to a local store and to one on a network drive. */
+
 import fs, {
   chmodSync,
   existsSync,
@@ -14,19 +15,18 @@ import fs, {
 import { syncBuiltinESMExports } from 'node:module'
 import { dirname, join } from 'node:path'
 import { describe, expect, onTestFinished, test, vi } from 'vitest'
-import { NetworkFsStore } from '../../../src/backends/file/network-fs/store.ts'
 import { createFileBackend } from '../../../src/backends/file/index.ts'
 import { encodeChecksummed } from '../../../src/backends/file/log-line.ts'
+import { NetworkFsStore } from '../../../src/backends/file/network-fs/store.ts'
 import { LOG_FORMAT_VERSION } from '../../../src/backends/file/segment-log.ts'
 import type { Backend } from '../../../src/contract.ts'
 import { connect } from '../../../src/index.ts'
 import { extract } from '../../docs/advice/helpers.ts'
 import { closeAfterTest } from '../../harness/helpers/cleanup.ts'
-import { NO_SMALL_DISK, SmallDisk } from '../../harness/servers/small-disk.ts'
 import { bindCommands } from '../../harness/helpers/commands.ts'
 import { createTempDirectory } from '../../harness/helpers/workers.ts'
-import type { FakeClock } from './helpers/fake-clock.ts'
-import { fakeClock } from './helpers/fake-clock.ts'
+import { NO_SMALL_DISK, SmallDisk } from '../../harness/servers/small-disk.ts'
+import { type FakeClock, fakeClock } from './helpers/fake-clock.ts'
 import {
   TTL_MS,
   createRequest,

@@ -2,20 +2,24 @@
  * Processes that die, or only seem to. Leases last ten minutes, so no waiter here waits for an
  * expiry, unless the test says so.
  */
+
 import { spawn, spawnSync } from 'node:child_process'
 import { readdirSync, rmSync, writeFileSync } from 'node:fs'
-import type { Socket } from 'node:net'
-import { connect as dial } from 'node:net'
+import { connect as dial, type Socket } from 'node:net'
 import { join } from 'node:path'
 import { pathToFileURL } from 'node:url'
 import { Worker as Thread } from 'node:worker_threads'
 import { expect, onTestFinished, test } from 'vitest'
 import type * as fileBackend from '../../../src/backends/file/index.ts'
 import { until } from '../../harness/clocks/host-clock.ts'
-import { requireNamespaces } from '../../harness/helpers/namespaces.ts'
-import type { Worker } from '../../harness/helpers/workers.ts'
-import { startWorker, startWorkers, createTempDirectory } from '../../harness/helpers/workers.ts'
 import { TIMED_OUT } from '../../harness/helpers/busy-errors.ts'
+import { requireNamespaces } from '../../harness/helpers/namespaces.ts'
+import {
+  createTempDirectory,
+  startWorker,
+  startWorkers,
+  type Worker,
+} from '../../harness/helpers/workers.ts'
 
 const DIST_URL = pathToFileURL('dist/index.js').href
 const FILE_BACKEND_URL = pathToFileURL('src/backends/file/index.ts').href

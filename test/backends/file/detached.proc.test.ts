@@ -1,10 +1,15 @@
 /** Detached leases between real processes, some of which are killed or run in a sandbox. */
+
 import { expect, test } from 'vitest'
 import { until } from '../../harness/clocks/host-clock.ts'
-import { requireSandbox } from '../../harness/helpers/sandbox.ts'
-import type { Worker } from '../../harness/helpers/workers.ts'
-import { startWorker, startWorkers, createTempDirectory } from '../../harness/helpers/workers.ts'
 import { TIMED_OUT } from '../../harness/helpers/busy-errors.ts'
+import { requireSandbox } from '../../harness/helpers/sandbox.ts'
+import {
+  createTempDirectory,
+  startWorker,
+  startWorkers,
+  type Worker,
+} from '../../harness/helpers/workers.ts'
 
 function acquireDetached(worker: Worker): Promise<string> {
   return worker.evaluate(

@@ -1,4 +1,5 @@
 /** Detached leases in the local store: reboots, system suspend, rotation and wakeups. */
+
 import { appendFileSync } from 'node:fs'
 import { describe, expect, test } from 'vitest'
 import { encodeLine } from '../../../src/backends/file/log-line.ts'

@@ -3,17 +3,21 @@
  * processes: each reads the log by itself. Between their turns, another writer seals segments and
  * leaves torn lines.
  */
+
 import assert from 'node:assert/strict'
 import { appendFileSync, existsSync, mkdtempSync, rmSync } from 'node:fs'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { expect, test } from 'vitest'
-import type { BackendEvent } from '../../../src/contract.ts'
 import { file } from '../../../src/backends/file/index.ts'
 import { encodeLine } from '../../../src/backends/file/log-line.ts'
-import type { Wakeup, SystemUnderTest } from '../../harness/helpers/differential.ts'
-import { expectMatchesReference } from '../../harness/helpers/differential.ts'
+import type { BackendEvent } from '../../../src/contract.ts'
 import { listAllQueues } from '../../harness/helpers/commands.ts'
+import {
+  expectMatchesReference,
+  type SystemUnderTest,
+  type Wakeup,
+} from '../../harness/helpers/differential.ts'
 import { fakeClock } from './helpers/fake-clock.ts'
 import { newestSegment } from './helpers/test-store.ts'
 

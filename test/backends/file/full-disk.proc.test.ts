@@ -1,4 +1,5 @@
 /** A full disk is an ordinary error at each write of a local store, and leaves no lock behind. */
+
 import {
   appendFileSync,
   mkdirSync,
@@ -10,8 +11,7 @@ import {
   writeFileSync,
 } from 'node:fs'
 import { join } from 'node:path'
-import type { TestContext } from 'vitest'
-import { expect, onTestFinished, test } from 'vitest'
+import { expect, onTestFinished, test, type TestContext } from 'vitest'
 import { file } from '../../../src/backends/file/index.ts'
 import { encodeChecksummed } from '../../../src/backends/file/log-line.ts'
 import { LOG_FORMAT_VERSION } from '../../../src/backends/file/segment-log.ts'

@@ -1,14 +1,16 @@
 /** The format of one line of the log. `rotation.test.ts` decodes lines of every kind, also torn ones. */
+
 import { expect, test } from 'vitest'
-import type { LockRequest } from '../../../src/contract.ts'
-import type { LogLine, LogOp } from '../../../src/backends/file/log-line.ts'
 import {
-  decodeLine,
   decodeChecksummed,
-  forEachLine,
-  encodeLine,
+  decodeLine,
   encodeChecksummed,
+  encodeLine,
+  forEachLine,
+  type LogLine,
+  type LogOp,
 } from '../../../src/backends/file/log-line.ts'
+import type { LockRequest } from '../../../src/contract.ts'
 
 const now = { monotonicMs: 1.5, wallMs: 7 }
 const request: LockRequest = {

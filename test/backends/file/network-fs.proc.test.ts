@@ -1,4 +1,5 @@
 /** A directory that other machines may see. FUSE counts as one, and needs no second machine. */
+
 import { spawnSync } from 'node:child_process'
 import { mkdirSync, mkdtempSync, promises, readdirSync, rmSync, writeFileSync } from 'node:fs'
 import { syncBuiltinESMExports } from 'node:module'
@@ -7,9 +8,9 @@ import { dirname, join } from 'node:path'
 import { expect, onTestFinished, test, vi } from 'vitest'
 import { NetworkFsStore } from '../../../src/backends/file/network-fs/store.ts'
 import type { Backend } from '../../../src/contract.ts'
-import { createBackend } from '../../../src/store/index.ts'
 import { connect } from '../../../src/index.ts'
 import { realRuntime } from '../../../src/runtime/runtime.ts'
+import { createBackend } from '../../../src/store/index.ts'
 import { bindCommands, createRequest, listAllQueues } from '../../harness/helpers/commands.ts'
 import {
   describeConformance,

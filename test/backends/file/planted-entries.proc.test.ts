@@ -1,4 +1,5 @@
 /** A member of the group plants links and files in a shared store. Nothing outside it may change. */
+
 import { execFileSync } from 'node:child_process'
 import fs, {
   chmodSync,

@@ -1,4 +1,5 @@
 /** What the local store keeps when the machine loses everything that was not synced to disk. */
+
 import fs, { fstatSync, readdirSync, rmSync, statSync, truncateSync } from 'node:fs'
 import { syncBuiltinESMExports } from 'node:module'
 import { join } from 'node:path'
@@ -6,8 +7,7 @@ import { describe, expect, onTestFinished, test, vi } from 'vitest'
 import { connect } from '../../../src/connect/connect.ts'
 import { bindCommands } from '../../harness/helpers/commands.ts'
 import { DAILY } from '../../harness/helpers/jobs.ts'
-import type { TestStore } from './helpers/test-store.ts'
-import { acquireHeld, isFree, createTestStore, seal } from './helpers/test-store.ts'
+import { acquireHeld, createTestStore, isFree, seal, type TestStore } from './helpers/test-store.ts'
 
 const DAY_MS = 86_400_000
 

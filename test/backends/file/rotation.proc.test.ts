@@ -1,4 +1,5 @@
 /** Processes that are paused at random instants, even in the middle of a system call. */
+
 import { mkdirSync, readFileSync, writeFileSync } from 'node:fs'
 import { join } from 'node:path'
 import { setTimeout as sleep } from 'node:timers/promises'
@@ -7,10 +8,9 @@ import { expect, test, vi } from 'vitest'
 import type * as networkFs from '../../../src/backends/file/network-fs/store.ts'
 import type * as cas from '../../../src/store/index.ts'
 import { until } from '../../harness/clocks/host-clock.ts'
-import { createRandom } from '../../harness/random.ts'
 import { SEED } from '../../harness/helpers/settings.ts'
-import type { Worker } from '../../harness/helpers/workers.ts'
-import { startWorkers, createTempDirectory } from '../../harness/helpers/workers.ts'
+import { createTempDirectory, startWorkers, type Worker } from '../../harness/helpers/workers.ts'
+import { createRandom } from '../../harness/random.ts'
 import { SegmentCollector, waitForCollector } from './helpers/segment-collector.ts'
 
 vi.setConfig({ testTimeout: 120_000 })

@@ -2,20 +2,18 @@
  * Some processes may use Unix sockets, and some may not. They share one store, and detect each
  * other's death.
  */
+
 import { spawnSync } from 'node:child_process'
 import { readdirSync } from 'node:fs'
 import { join, resolve } from 'node:path'
 import { pathToFileURL } from 'node:url'
-import type { TestContext } from 'vitest'
-import { describe, expect, onTestFinished, test } from 'vitest'
+import { describe, expect, onTestFinished, test, type TestContext } from 'vitest'
 import type * as fileBackend from '../../../src/backends/file/index.ts'
 import { until } from '../../harness/clocks/host-clock.ts'
-import { PID_NAMESPACE, requireNamespaces } from '../../harness/helpers/namespaces.ts'
-import type { Sandbox } from '../../harness/helpers/sandbox.ts'
-import { requireSandbox } from '../../harness/helpers/sandbox.ts'
-import type { Worker } from '../../harness/helpers/workers.ts'
-import { startWorker, createTempDirectory } from '../../harness/helpers/workers.ts'
 import { TIMED_OUT } from '../../harness/helpers/busy-errors.ts'
+import { PID_NAMESPACE, requireNamespaces } from '../../harness/helpers/namespaces.ts'
+import { requireSandbox, type Sandbox } from '../../harness/helpers/sandbox.ts'
+import { createTempDirectory, startWorker, type Worker } from '../../harness/helpers/workers.ts'
 
 const BIN = resolve('bin/holdfast.cjs')
 const LONG_TTL = { ttl: '10m' } as const

@@ -1,11 +1,11 @@
 import { execFileSync } from 'node:child_process'
-import type { Stats } from 'node:fs'
 import {
   chmodSync,
   chownSync,
   mkdirSync,
-  readFileSync,
   readdirSync,
+  readFileSync,
+  type Stats,
   statSync,
   symlinkSync,
 } from 'node:fs'

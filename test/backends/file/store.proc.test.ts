@@ -13,19 +13,23 @@ import { createServer } from 'node:net'
 import { join } from 'node:path'
 import { setTimeout as sleep } from 'node:timers/promises'
 import { expect, onTestFinished, test } from 'vitest'
-import type { LockRequest, HeldResult } from '../../../src/contract.ts'
 import { file } from '../../../src/backends/file/index.ts'
 import { encodeChecksummed, encodeLine } from '../../../src/backends/file/log-line.ts'
-import { LOG_FORMAT_VERSION } from '../../../src/backends/file/segment-log.ts'
 import { createInstanceId } from '../../../src/backends/file/peers.ts'
+import { LOG_FORMAT_VERSION } from '../../../src/backends/file/segment-log.ts'
+import type { LockRequest, HeldResult } from '../../../src/contract.ts'
 import type { Lease } from '../../../src/index.ts'
 import { connect } from '../../harness/connect.ts'
 import { closeAfterTest } from '../../harness/helpers/cleanup.ts'
 import { bindCommands, createRequest } from '../../harness/helpers/commands.ts'
-import { NO_SMALL_DISK, SmallDisk } from '../../harness/servers/small-disk.ts'
-import type { Worker } from '../../harness/helpers/workers.ts'
-import { startWorker, startWorkers, createTempDirectory } from '../../harness/helpers/workers.ts'
 import { DAILY } from '../../harness/helpers/jobs.ts'
+import {
+  createTempDirectory,
+  startWorker,
+  startWorkers,
+  type Worker,
+} from '../../harness/helpers/workers.ts'
+import { NO_SMALL_DISK, SmallDisk } from '../../harness/servers/small-disk.ts'
 import { createTestStore, seal } from './helpers/test-store.ts'
 
 const IS_ROOT = process.getuid?.() === 0

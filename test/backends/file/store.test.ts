@@ -1,4 +1,5 @@
 /** One store: its requests, damage to its files, and unusable locations. */
+
 import {
   appendFileSync,
   existsSync,
@@ -17,26 +18,26 @@ import { syncBuiltinESMExports } from 'node:module'
 import { createServer } from 'node:net'
 import { join } from 'node:path'
 import { describe, expect, onTestFinished, test, vi } from 'vitest'
-import type { Backend, HeldResult, WaitingResult } from '../../../src/contract.ts'
 import { file } from '../../../src/backends/file/index.ts'
 import { encodeLine, encodeChecksummed } from '../../../src/backends/file/log-line.ts'
-import { LOG_FORMAT_VERSION } from '../../../src/backends/file/segment-log.ts'
 import { createInstanceId, Peers } from '../../../src/backends/file/peers.ts'
+import { LOG_FORMAT_VERSION } from '../../../src/backends/file/segment-log.ts'
+import type { Backend, HeldResult, WaitingResult } from '../../../src/contract.ts'
 import { connect } from '../../../src/index.ts'
 import { IS_WINDOWS } from '../../../src/runtime/platform.ts'
 import { realRuntime } from '../../../src/runtime/runtime.ts'
 import { closeAfterTest } from '../../harness/helpers/cleanup.ts'
 import { recordBackendEvents, bindCommands, listAllQueues } from '../../harness/helpers/commands.ts'
 import { fakeClock } from './helpers/fake-clock.ts'
-import type { TestStore } from './helpers/test-store.ts'
 import {
-  TTL_MS,
-  createRequest,
   acquireHeld,
+  createRequest,
+  createTestStore,
   isFree,
   newestSegment,
-  createTestStore,
   seal,
+  type TestStore,
+  TTL_MS,
 } from './helpers/test-store.ts'
 
 /** The target of a link, or '' if it was closed meanwhile. */

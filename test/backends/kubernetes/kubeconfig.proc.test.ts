@@ -1,23 +1,22 @@
 /** Compares how `kubernetes://` and the real kubectl read the same files. */
+
 import { execFile } from 'node:child_process'
 import { once } from 'node:events'
 import { mkdirSync, mkdtempSync, readFileSync, rmSync, writeFileSync } from 'node:fs'
 import { createServer } from 'node:http'
-import type { AddressInfo } from 'node:net'
-import { connect as connectTcp } from 'node:net'
+import { type AddressInfo, connect as connectTcp } from 'node:net'
 import { tmpdir } from 'node:os'
 import { delimiter, dirname, join, resolve } from 'node:path'
 import { inspect, promisify } from 'node:util'
 import { afterAll, afterEach, beforeAll, beforeEach, describe, expect, test, vi } from 'vitest'
 import { ApiClient } from '../../../src/backends/kubernetes/api-client.ts'
-import { connect } from '../../../src/entry-points/kubernetes.ts'
 import { Credentials } from '../../../src/backends/kubernetes/kubeconfig.ts'
+import { connect } from '../../../src/entry-points/kubernetes.ts'
 import { findServer } from '../../../tools/servers.mjs'
 import { closeAfterTest } from '../../harness/helpers/cleanup.ts'
 import { requireNamespaces } from '../../harness/helpers/namespaces.ts'
 import { createCertificates } from '../../harness/servers/certificates.ts'
-import type { KubernetesAccount } from '../../harness/servers/kubernetes.ts'
-import { KubernetesServer } from '../../harness/servers/kubernetes.ts'
+import { type KubernetesAccount, KubernetesServer } from '../../harness/servers/kubernetes.ts'
 
 /** The content of files by their paths. An object is written as JSON. */
 type Files = Readonly<Record<string, object | string>>

@@ -1,4 +1,5 @@
 /** Gives any text to the parser of `kubernetes:` URLs, whose file imports the optional driver. */
+
 import { parseKubernetesUrl } from '../../../src/backends/kubernetes/kubeconfig.ts'
 import { testUrlProperties } from '../../harness/helpers/url-properties.ts'
 

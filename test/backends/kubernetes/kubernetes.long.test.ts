@@ -1,12 +1,13 @@
 /** `connect` of `holdfast/kubernetes`, as far as it needs no server. */
+
 import { existsSync, mkdtempSync, rmSync, writeFileSync } from 'node:fs'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { inspect } from 'node:util'
 import { afterEach, expect, onTestFinished, test, vi } from 'vitest'
-import * as kit from '../../../src/entry-points/store.ts'
-import * as kubernetes from '../../../src/entry-points/kubernetes.ts'
 import { createKubernetesStore } from '../../../src/backends/kubernetes/store.ts'
+import * as kubernetes from '../../../src/entry-points/kubernetes.ts'
+import * as kit from '../../../src/entry-points/store.ts'
 import { memoryBackend } from '../../../src/testing/index.ts'
 import { closeAfterTest } from '../../harness/helpers/cleanup.ts'
 

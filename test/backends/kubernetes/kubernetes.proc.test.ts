@@ -1,42 +1,47 @@
 /** `holdfast/kubernetes` on a real API server, which is slow to start, so all tests share one. */
+
 import { spawn } from 'node:child_process'
 import { subscribe, unsubscribe } from 'node:diagnostics_channel'
 import { once } from 'node:events'
 import { copyFileSync, mkdtempSync, readFileSync, rmSync, writeFileSync } from 'node:fs'
-import type { ClientRequest } from 'node:http'
-import { createServer } from 'node:http'
+import { type ClientRequest, createServer } from 'node:http'
 import { request as requestTls } from 'node:https'
 import { createRequire } from 'node:module'
-import type { AddressInfo } from 'node:net'
-import { connect as connectTcp } from 'node:net'
+import { type AddressInfo, connect as connectTcp } from 'node:net'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { createInterface } from 'node:readline'
 import type * as Client from '@kubernetes/client-node'
-import type { TestContext } from 'vitest'
-import { afterAll, beforeAll, describe, expect, test, vi } from 'vitest'
-import { expectToSurviveSlowServer } from '../../harness/helpers/slow-server.ts'
-import type { StoreUnderTest } from '../../harness/helpers/store-reference.ts'
-import { expectStoreMatchesMap } from '../../harness/helpers/store-reference.ts'
-import { TcpProxy } from '../../harness/proxies/tcp-proxy.ts'
-import type { KubernetesAccount } from '../../harness/servers/kubernetes.ts'
-import { KubernetesServer, LEASE_VERBS } from '../../harness/servers/kubernetes.ts'
-import type { Store } from '../../../src/entry-points/store.ts'
-import { createBackend } from '../../../src/entry-points/store.ts'
+import { afterAll, beforeAll, describe, expect, test, type TestContext, vi } from 'vitest'
 import { ApiClient } from '../../../src/backends/kubernetes/api-client.ts'
 import { cleanUpNextPage, startsCleanup } from '../../../src/backends/kubernetes/cleanup.ts'
-import type { Locks } from '../../../src/entry-points/kubernetes.ts'
-import { connect } from '../../../src/entry-points/kubernetes.ts'
 import { Credentials } from '../../../src/backends/kubernetes/kubeconfig.ts'
-import type { Lease } from '../../../src/backends/kubernetes/lease.ts'
-import { DELETE_AT, getDocumentName, toLeaseName } from '../../../src/backends/kubernetes/lease.ts'
+import {
+  DELETE_AT,
+  getDocumentName,
+  type Lease,
+  toLeaseName,
+} from '../../../src/backends/kubernetes/lease.ts'
 import { createKubernetesStore } from '../../../src/backends/kubernetes/store.ts'
+import { connect, type Locks } from '../../../src/entry-points/kubernetes.ts'
+import { createBackend, type Store } from '../../../src/entry-points/store.ts'
 import { readCodeBlocks } from '../../../tools/docs/pages.ts'
 import {
   createRealTimeFixture,
   describeConformance,
 } from '../../harness/helpers/conformance/suite.ts'
 import { requireNamespaces } from '../../harness/helpers/namespaces.ts'
+import { expectToSurviveSlowServer } from '../../harness/helpers/slow-server.ts'
+import {
+  expectStoreMatchesMap,
+  type StoreUnderTest,
+} from '../../harness/helpers/store-reference.ts'
+import { TcpProxy } from '../../harness/proxies/tcp-proxy.ts'
+import {
+  type KubernetesAccount,
+  KubernetesServer,
+  LEASE_VERBS,
+} from '../../harness/servers/kubernetes.ts'
 
 type Account = Pick<KubernetesAccount, 'namespace' | 'token'>
 

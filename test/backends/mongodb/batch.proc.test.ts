@@ -1,16 +1,22 @@
 /** Batches on MongoDB. */
+
 import { MongoClient } from 'mongodb'
 import { afterAll, beforeAll, describe, expect, onTestFinished, test, vi } from 'vitest'
-import { CasBackend } from '../../../src/store/backend.ts'
-import type { UpdateReply } from '../../../src/backends/mongodb/batch.ts'
-import { decodeUpdateReply, toUpdateStatement } from '../../../src/backends/mongodb/batch.ts'
+import {
+  decodeUpdateReply,
+  toUpdateStatement,
+  type UpdateReply,
+} from '../../../src/backends/mongodb/batch.ts'
 import { createMongoBackend } from '../../../src/backends/mongodb/index.ts'
 import type { Backend } from '../../../src/contract.ts'
+import { CasBackend } from '../../../src/store/backend.ts'
 import { holdEach, releaseEach, renewEach, testBatching } from '../../harness/helpers/batching.ts'
-import { DatabaseServer, MONGODB } from '../../harness/servers/database.ts'
 import { closeAfterTest } from '../../harness/helpers/cleanup.ts'
-import type { StoreUnderTest } from '../../harness/helpers/store-reference.ts'
-import { expectStoreMatchesMap } from '../../harness/helpers/store-reference.ts'
+import {
+  expectStoreMatchesMap,
+  type StoreUnderTest,
+} from '../../harness/helpers/store-reference.ts'
+import { DatabaseServer, MONGODB } from '../../harness/servers/database.ts'
 
 // The backend is the real one. The spy only reveals its store.
 vi.mock('../../../src/store/backend.ts', { spy: true })

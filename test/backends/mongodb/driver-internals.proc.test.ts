@@ -1,11 +1,14 @@
 /** The undocumented members of the MongoDB driver. The matrix repeats this with another version. */
 /* oxlint-disable vitest/no-standalone-expect -- `test.for` runs the checks. */
+
 import { once } from 'node:events'
-import type { MongoClientOptions } from 'mongodb'
-import { MongoClient } from 'mongodb'
+import { MongoClient, type MongoClientOptions } from 'mongodb'
 import { afterAll, beforeAll, describe, expect, test, vi } from 'vitest'
-import type { MongodbInternals } from '../../../src/backends/mongodb/driver-internals.ts'
-import { copyClient, getTopology } from '../../../src/backends/mongodb/driver-internals.ts'
+import {
+  copyClient,
+  getTopology,
+  type MongodbInternals,
+} from '../../../src/backends/mongodb/driver-internals.ts'
 import { connect } from '../../harness/connect.ts'
 import { closeAfterTest } from '../../harness/helpers/cleanup.ts'
 import { until } from '../../harness/helpers/until.ts'

@@ -1,10 +1,11 @@
 /** The connections to MongoDB while the server blocks writes. */
+
 import { MongoClient } from 'mongodb'
 import { afterAll, beforeAll, describe, expect, onTestFinished, test } from 'vitest'
 import { createMongoBackend } from '../../../src/backends/mongodb/index.ts'
 import { acquireEach } from '../../harness/helpers/acquire-each.ts'
-import { DatabaseServer, SINGLE_MONGODB } from '../../harness/servers/database.ts'
 import { closeAfterTest } from '../../harness/helpers/cleanup.ts'
+import { DatabaseServer, SINGLE_MONGODB } from '../../harness/servers/database.ts'
 
 const isMissing = DatabaseServer.isMissing(SINGLE_MONGODB)
 let server: DatabaseServer

@@ -1,4 +1,5 @@
 /** MongoDB: change streams, failovers, settings, permissions and dropped connections. */
+
 import { execFile } from 'node:child_process'
 import { chmodSync, mkdtempSync, readFileSync, rmSync, writeFileSync } from 'node:fs'
 import type { LookupFunction } from 'node:net'
@@ -9,6 +10,9 @@ import { MongoClient } from 'mongodb'
 import { describe, expect, onTestFinished, test } from 'vitest'
 import type { Locks } from '../../../src/index.ts'
 import { connect } from '../../harness/connect.ts'
+import { closeAfterTest } from '../../harness/helpers/cleanup.ts'
+import { expectSurvivesDroppedConnections } from '../../harness/helpers/idle-connections.ts'
+import { expectMutualExclusion } from '../../harness/helpers/mutual-exclusion.ts'
 import { TcpProxy } from '../../harness/proxies/tcp-proxy.ts'
 import { createCertificates } from '../../harness/servers/certificates.ts'
 import {
@@ -19,9 +23,6 @@ import {
   initiateReplicaSet,
   withArgs,
 } from '../../harness/servers/database.ts'
-import { closeAfterTest } from '../../harness/helpers/cleanup.ts'
-import { expectSurvivesDroppedConnections } from '../../harness/helpers/idle-connections.ts'
-import { expectMutualExclusion } from '../../harness/helpers/mutual-exclusion.ts'
 import { expectEverythingWorks, expectSeparateNamespaces } from '../all/expect-namespaces.ts'
 
 async function startServer(kind: typeof MONGODB): Promise<DatabaseServer> {

@@ -1,13 +1,13 @@
-import type { LookupFunction } from 'node:net'
 import { lookup as lookUpNow } from 'node:dns'
+import type { LookupFunction } from 'node:net'
 import { MongoClient } from 'mongodb'
 import { expect, test } from 'vitest'
-import { DatabaseServer, SINGLE_MONGODB } from '../../harness/servers/database.ts'
-import { MAX_BATCH_SIZE } from '../../../src/store/batch.ts'
 import { createMongoBackendFromClient } from '../../../src/backends/mongodb/index.ts'
+import { MAX_BATCH_SIZE } from '../../../src/store/batch.ts'
 import { acquireEach } from '../../harness/helpers/acquire-each.ts'
 import { closeAfterTest } from '../../harness/helpers/cleanup.ts'
 import { resetIfDead } from '../../harness/helpers/reset-if-dead.ts'
+import { DatabaseServer, SINGLE_MONGODB } from '../../harness/servers/database.ts'
 
 const isMissing = DatabaseServer.isMissing(SINGLE_MONGODB)
 

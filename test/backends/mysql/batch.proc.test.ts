@@ -1,11 +1,14 @@
 /** Batches on MySQL and MariaDB, and the setups in which they must not be used. */
+
 import { once } from 'node:events'
-import type { AddressInfo } from 'node:net'
-import { connect as connectTo, createServer } from 'node:net'
-import type { Connection, ResultSetHeader, RowDataPacket } from 'mysql2/promise'
-import { createConnection } from 'mysql2/promise'
+import { type AddressInfo, connect as connectTo, createServer } from 'node:net'
+import {
+  type Connection,
+  createConnection,
+  type ResultSetHeader,
+  type RowDataPacket,
+} from 'mysql2/promise'
 import { afterAll, beforeAll, describe, expect, onTestFinished, test, vi } from 'vitest'
-import { CasBackend } from '../../../src/store/backend.ts'
 import { isBatchingVersion } from '../../../src/backends/mysql/batch-support.ts'
 import { createMysqlBackend } from '../../../src/backends/mysql/index.ts'
 import {
@@ -16,13 +19,16 @@ import {
 import { parseMysqlUrl } from '../../../src/backends/mysql/url.ts'
 import type { Backend } from '../../../src/contract.ts'
 import { realRuntime } from '../../../src/runtime/runtime.ts'
+import { CasBackend } from '../../../src/store/backend.ts'
 import { acquireEach } from '../../harness/helpers/acquire-each.ts'
 import { holdEach, releaseEach, renewEach, testBatching } from '../../harness/helpers/batching.ts'
-import { DatabaseServer, MARIADB } from '../../harness/servers/database.ts'
 import { closeAfterTest } from '../../harness/helpers/cleanup.ts'
+import {
+  expectStoreMatchesMap,
+  type StoreUnderTest,
+} from '../../harness/helpers/store-reference.ts'
+import { DatabaseServer, MARIADB } from '../../harness/servers/database.ts'
 import { startMariadb } from '../../harness/servers/mariadb.ts'
-import type { StoreUnderTest } from '../../harness/helpers/store-reference.ts'
-import { expectStoreMatchesMap } from '../../harness/helpers/store-reference.ts'
 
 // The backend is the real one. The spy only reveals its store.
 vi.mock('../../../src/store/backend.ts', { spy: true })

@@ -1,11 +1,15 @@
 /** The undocumented members of mysql2. The matrix repeats this with other versions. */
 /* oxlint-disable vitest/no-standalone-expect -- `test.for` runs the checks. */
+
 import { once } from 'node:events'
 import { Socket } from 'node:net'
 import type * as Mysql from 'mysql2'
 import { afterAll, beforeAll, describe, expect, onTestFinished, test } from 'vitest'
-import type { Mysql2Internals } from '../../../src/backends/mysql/driver-internals.ts'
-import { getCurrentSocket, getPoolOptions } from '../../../src/backends/mysql/driver-internals.ts'
+import {
+  getCurrentSocket,
+  getPoolOptions,
+  type Mysql2Internals,
+} from '../../../src/backends/mysql/driver-internals.ts'
 import type { MysqlPool } from '../../../src/backends/mysql/url.ts'
 import { connect } from '../../harness/connect.ts'
 import { closeAfterTest } from '../../harness/helpers/cleanup.ts'

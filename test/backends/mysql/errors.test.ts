@@ -1,4 +1,5 @@
 /** Errors that the servers of the other tests cannot be made to send. */
+
 import { once } from 'node:events'
 import type { AddressInfo, Server } from 'node:net'
 import { createServer } from 'mysql2'

@@ -1,13 +1,13 @@
 import { createConnection } from 'mysql2/promise'
 import { expect, test } from 'vitest'
-import { DatabaseServer, MARIADB } from '../../harness/servers/database.ts'
-import { startMariadb } from '../../harness/servers/mariadb.ts'
 import { createMysqlBackend } from '../../../src/backends/mysql/index.ts'
 import { parseMysqlUrl } from '../../../src/backends/mysql/url.ts'
 import { acquireEach } from '../../harness/helpers/acquire-each.ts'
 import { closeAfterTest } from '../../harness/helpers/cleanup.ts'
 import { countStatements, readStatus } from '../../harness/helpers/mysql-status.ts'
 import { resetIfDead } from '../../harness/helpers/reset-if-dead.ts'
+import { DatabaseServer, MARIADB } from '../../harness/servers/database.ts'
+import { startMariadb } from '../../harness/servers/mariadb.ts'
 
 const isMissing = DatabaseServer.isMissing(MARIADB)
 

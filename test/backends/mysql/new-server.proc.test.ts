@@ -1,14 +1,13 @@
 /** MySQL and MariaDB report a promotion and a restart that can lose commits, and nothing else. */
+
 import { once } from 'node:events'
 import { setTimeout as sleep } from 'node:timers/promises'
-import type { Connection, RowDataPacket } from 'mysql2/promise'
-import { createConnection } from 'mysql2/promise'
+import { type Connection, createConnection, type RowDataPacket } from 'mysql2/promise'
 import { afterAll, beforeAll, beforeEach, describe, expect, onTestFinished, test } from 'vitest'
 import { createMysqlBackend } from '../../../src/backends/mysql/index.ts'
 import { formatCreateTable } from '../../../src/backends/mysql/table.ts'
 import { parseMysqlUrl } from '../../../src/backends/mysql/url.ts'
-import type { Backend } from '../../../src/contract.ts'
-import { LOCK_DELAY_MS } from '../../../src/contract.ts'
+import { type Backend, LOCK_DELAY_MS } from '../../../src/contract.ts'
 import { eventually } from '../../harness/clocks/host-clock.ts'
 import { connect } from '../../harness/connect.ts'
 import { acquireEach } from '../../harness/helpers/acquire-each.ts'

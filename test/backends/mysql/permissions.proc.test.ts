@@ -1,19 +1,25 @@
 /** A MariaDB server that an operator has restricted: minimal permissions, TLS, or read-only. */
+
 import { once } from 'node:events'
 import { readFileSync } from 'node:fs'
 import { connect as connectSocket, createServer } from 'node:net'
 import { dirname, join } from 'node:path'
 import { pipeline } from 'node:stream'
-import type { Connection, PoolOptions, RowDataPacket } from 'mysql2/promise'
-import { createConnection, createPool } from 'mysql2/promise'
+import {
+  type Connection,
+  createConnection,
+  createPool,
+  type PoolOptions,
+  type RowDataPacket,
+} from 'mysql2/promise'
 import { afterAll, beforeAll, describe, expect, onTestFinished, test } from 'vitest'
 import { formatCreateTable } from '../../../src/backends/mysql/table.ts'
 import type { Locks } from '../../../src/index.ts'
-import { connect } from '../../harness/connect.ts'
 import { readCodeBlocks } from '../../../tools/docs/pages.ts'
-import { DatabaseServer, SECURED_MARIADB } from '../../harness/servers/database.ts'
-import { CliProcess } from '../../harness/helpers/cli.ts'
+import { connect } from '../../harness/connect.ts'
 import { closeAfterTest } from '../../harness/helpers/cleanup.ts'
+import { CliProcess } from '../../harness/helpers/cli.ts'
+import { DatabaseServer, SECURED_MARIADB } from '../../harness/servers/database.ts'
 import { expectEverythingWorks, expectSeparateNamespaces } from '../all/expect-namespaces.ts'
 
 const isMissing = DatabaseServer.isMissing(SECURED_MARIADB)

@@ -1,20 +1,20 @@
 /** The connections to MySQL while the server blocks statements, or is slow to accept new ones. */
+
 import { connect as connectTo } from 'node:net'
-import type { Connection } from 'mysql2/promise'
-import { createConnection } from 'mysql2/promise'
+import { type Connection, createConnection } from 'mysql2/promise'
 import { afterAll, beforeAll, describe, expect, onTestFinished, test } from 'vitest'
-import { TcpProxy } from '../../harness/proxies/tcp-proxy.ts'
-import { MAX_BATCH_SIZE } from '../../../src/store/batch.ts'
 import { createMysqlBackend } from '../../../src/backends/mysql/index.ts'
 import { parseMysqlUrl } from '../../../src/backends/mysql/url.ts'
 import type { Backend } from '../../../src/contract.ts'
+import { MAX_BATCH_SIZE } from '../../../src/store/batch.ts'
 import { connect } from '../../harness/connect.ts'
-import { DatabaseServer, MARIADB } from '../../harness/servers/database.ts'
-import { closeAfterTest } from '../../harness/helpers/cleanup.ts'
-import { startMariadb } from '../../harness/servers/mariadb.ts'
 import { acquireEach } from '../../harness/helpers/acquire-each.ts'
+import { closeAfterTest } from '../../harness/helpers/cleanup.ts'
 import { countStatements, readStatus } from '../../harness/helpers/mysql-status.ts'
 import { resetIfDead } from '../../harness/helpers/reset-if-dead.ts'
+import { TcpProxy } from '../../harness/proxies/tcp-proxy.ts'
+import { DatabaseServer, MARIADB } from '../../harness/servers/database.ts'
+import { startMariadb } from '../../harness/servers/mariadb.ts'
 
 const isMissing = DatabaseServer.isMissing(MARIADB)
 let server: DatabaseServer

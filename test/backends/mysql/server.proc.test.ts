@@ -1,26 +1,32 @@
 /** MySQL and MariaDB: their errors, their clocks, their settings, and crashes. */
+
 import { execFile } from 'node:child_process'
 import { setTimeout as sleep } from 'node:timers/promises'
 import { promisify } from 'node:util'
-import type { Connection, Pool, RowDataPacket } from 'mysql2/promise'
 import { drizzle } from 'drizzle-orm/mysql2'
-import { createConnection, createPool } from 'mysql2/promise'
+import {
+  type Connection,
+  createConnection,
+  createPool,
+  type Pool,
+  type RowDataPacket,
+} from 'mysql2/promise'
 import { DataSource } from 'typeorm'
 import { afterAll, beforeAll, describe, expect, onTestFinished, test, vi } from 'vitest'
 import { createMysqlBackend } from '../../../src/backends/mysql/index.ts'
 import { formatCreateTable } from '../../../src/backends/mysql/table.ts'
 import { parseMysqlUrl } from '../../../src/backends/mysql/url.ts'
 import type { Locks } from '../../../src/index.ts'
-import { connect } from '../../harness/connect.ts'
-import { TcpProxy } from '../../harness/proxies/tcp-proxy.ts'
 import type { TableState } from '../../../src/queue/lock-table.ts'
-import { holdEach, releaseEach } from '../../harness/helpers/batching.ts'
-import { DatabaseServer, galera, MARIADB, startGaleraPair } from '../../harness/servers/database.ts'
 import { expectFixed } from '../../docs/advice/helpers.ts'
+import { connect } from '../../harness/connect.ts'
+import { holdEach, releaseEach } from '../../harness/helpers/batching.ts'
 import { closeAfterTest } from '../../harness/helpers/cleanup.ts'
-import { freePort } from '../../harness/servers/free-port.ts'
 import { expectSurvivesDroppedConnections } from '../../harness/helpers/idle-connections.ts'
 import { startRewritingProxy } from '../../harness/helpers/rewriting-proxy.ts'
+import { TcpProxy } from '../../harness/proxies/tcp-proxy.ts'
+import { DatabaseServer, galera, MARIADB, startGaleraPair } from '../../harness/servers/database.ts'
+import { freePort } from '../../harness/servers/free-port.ts'
 import { startMariadb } from '../../harness/servers/mariadb.ts'
 
 const isMissing = DatabaseServer.isMissing(MARIADB)

@@ -1,4 +1,5 @@
 /** A PostgreSQL URL means what it means to psql, and a user's client works with any options. */
+
 import { execFile } from 'node:child_process'
 import { chownSync, mkdtempSync, rmSync, statSync, writeFileSync } from 'node:fs'
 import { connect as connectTo } from 'node:net'
@@ -8,22 +9,22 @@ import { promisify } from 'node:util'
 import pg from 'pg'
 import postgresJs from 'postgres'
 import { afterAll, beforeAll, describe, expect, onTestFinished, test, vi } from 'vitest'
-import type { PostgresDriverModule } from '../../../src/backends/postgres/load-driver.ts'
-import type { ConnectionOpener } from '../../../src/backends/postgres/connection.ts'
+import { LookupTracker } from '../../../src/backend-kit/connection/lookup-tracker.ts'
 import {
+  type ConnectionOpener,
   connectToFirstWritableServer,
   createOpener,
 } from '../../../src/backends/postgres/connection.ts'
+import type { PostgresDriverModule } from '../../../src/backends/postgres/load-driver.ts'
 import { parsePostgresUrl } from '../../../src/backends/postgres/url.ts'
 import { connect } from '../../../src/index.ts'
 import { findServer } from '../../../tools/servers.mjs'
+import { closeAfterTest } from '../../harness/helpers/cleanup.ts'
 import { CliProcess } from '../../harness/helpers/cli.ts'
 import { createCertificates } from '../../harness/servers/certificates.ts'
 import { DatabaseServer, POSTGRES } from '../../harness/servers/database.ts'
 import { freePort } from '../../harness/servers/free-port.ts'
 import { startPostgresStandby } from '../../harness/servers/replication.ts'
-import { closeAfterTest } from '../../harness/helpers/cleanup.ts'
-import { LookupTracker } from '../../../src/backend-kit/connection/lookup-tracker.ts'
 
 /** `createCertificates` writes here. The second directory has a CA that has signed nothing. */
 const certificates = mkdtempSync(join(tmpdir(), 'holdfast-certificates-'))

@@ -1,18 +1,19 @@
 /** Connections that a firewall drops, poolers, and transient and permanent connection errors. */
+
 import { setTimeout as sleep } from 'node:timers/promises'
 import { PGlite } from '@electric-sql/pglite'
 import pg from 'pg'
 import postgresJs from 'postgres'
 import { afterAll, beforeAll, describe, expect, onTestFinished, test } from 'vitest'
-import type { PostgresLike } from '../../../src/backends/postgres/index.ts'
+import { LookupTracker } from '../../../src/backend-kit/connection/lookup-tracker.ts'
+import { connectToFirstWritableServer } from '../../../src/backends/postgres/connection.ts'
+import { PostgresBackend, type PostgresLike } from '../../../src/backends/postgres/index.ts'
+import { parsePostgresUrl } from '../../../src/backends/postgres/url.ts'
 import { connect } from '../../harness/connect.ts'
-import { TcpProxy } from '../../harness/proxies/tcp-proxy.ts'
-import { DatabaseServer, POSTGRES, pgbouncer } from '../../harness/servers/database.ts'
 import { closeAfterTest } from '../../harness/helpers/cleanup.ts'
 import { expectSurvivesDroppedConnections } from '../../harness/helpers/idle-connections.ts'
-import { connectToFirstWritableServer } from '../../../src/backends/postgres/connection.ts'
-import { PostgresBackend } from '../../../src/backends/postgres/index.ts'
-import { parsePostgresUrl } from '../../../src/backends/postgres/url.ts'
+import { TcpProxy } from '../../harness/proxies/tcp-proxy.ts'
+import { DatabaseServer, POSTGRES, pgbouncer } from '../../harness/servers/database.ts'
 import {
   urlForPort,
   admin,
@@ -23,7 +24,6 @@ import {
   serverUrl,
   useServer,
 } from './helpers.ts'
-import { LookupTracker } from '../../../src/backend-kit/connection/lookup-tracker.ts'
 
 const isMissing = DatabaseServer.isMissing(POSTGRES)
 const hasNoPooler = isMissing || DatabaseServer.isMissing(pgbouncer(0))

@@ -1,4 +1,5 @@
 /** What `doctor` says about a primary's standbys. */
+
 import pg from 'pg'
 import { expect, test } from 'vitest'
 import { countMissingStandbys } from '../../../src/backends/postgres/diagnose-standbys.ts'

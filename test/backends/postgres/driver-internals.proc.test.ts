@@ -1,5 +1,6 @@
 /** The undocumented members of `pg` and postgres.js. The matrix repeats this with other versions. */
 /* oxlint-disable vitest/no-standalone-expect -- `test.for` runs the checks. */
+
 import { chownSync, copyFileSync, mkdtempSync, rmSync, statSync } from 'node:fs'
 import { Socket } from 'node:net'
 import { tmpdir } from 'node:os'

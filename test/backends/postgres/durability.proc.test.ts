@@ -1,13 +1,14 @@
 /** A grant is reported only once it is committed, flushed and on the synchronous standby. */
+
 import postgres3 from 'postgres3'
 import { describe, expect, onTestFinished, test } from 'vitest'
-import { TcpProxy } from '../../harness/proxies/tcp-proxy.ts'
 import { connectToFirstWritableServer } from '../../../src/backends/postgres/connection.ts'
 import { PostgresBackend } from '../../../src/backends/postgres/index.ts'
 import { parsePostgresUrl } from '../../../src/backends/postgres/url.ts'
 import { connect } from '../../harness/connect.ts'
-import { DatabaseServer, SYNCED_POSTGRES, pgbouncer } from '../../harness/servers/database.ts'
 import { closeAfterTest } from '../../harness/helpers/cleanup.ts'
+import { TcpProxy } from '../../harness/proxies/tcp-proxy.ts'
+import { DatabaseServer, SYNCED_POSTGRES, pgbouncer } from '../../harness/servers/database.ts'
 import {
   urlForPort,
   admin,

@@ -1,4 +1,5 @@
 /** States that pass, but take too long to bring about on a real server. */
+
 import { expect, test } from 'vitest'
 import { isServerError, toPostgresBackendError } from '../../../src/backends/postgres/errors.ts'
 

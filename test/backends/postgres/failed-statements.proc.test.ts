@@ -1,11 +1,12 @@
 /** A failed statement fills the server's log, and aborts the transaction that it runs in. */
+
 import { PGlite } from '@electric-sql/pglite'
 import pg from 'pg'
 import { describe, expect, onTestFinished, test, vi } from 'vitest'
-import { connect } from '../../harness/connect.ts'
-import { DatabaseServer, POSTGRES, pgbouncer } from '../../harness/servers/database.ts'
 import { expectFixed, getCommands, readFinding, readFindings } from '../../docs/advice/helpers.ts'
+import { connect } from '../../harness/connect.ts'
 import { closeAfterTest } from '../../harness/helpers/cleanup.ts'
+import { DatabaseServer, POSTGRES, pgbouncer } from '../../harness/servers/database.ts'
 import {
   admin,
   connectLocks,

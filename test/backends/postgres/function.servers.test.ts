@@ -1,24 +1,26 @@
 /** Compares the functions in the database with the reference. */
+
 import * as fc from 'fast-check'
 import pg from 'pg'
 import { afterAll, beforeAll, describe, expect, onTestFinished, test } from 'vitest'
-import { MAX_CAPACITY } from '../../../src/contract.ts'
-import { PostgresBackend } from '../../../src/backends/postgres/index.ts'
 import { connectToFirstWritableServer } from '../../../src/backends/postgres/connection.ts'
+import { PostgresBackend } from '../../../src/backends/postgres/index.ts'
 import { buildInstallStatement } from '../../../src/backends/postgres/install.ts'
 import { parsePostgresUrl } from '../../../src/backends/postgres/url.ts'
+import { MAX_CAPACITY } from '../../../src/contract.ts'
 import { realRuntime } from '../../../src/runtime/runtime.ts'
-import { DatabaseServer, POSTGRES } from '../../harness/servers/database.ts'
-import type { Step, SystemUnderTest } from '../../harness/helpers/differential.ts'
+import { closeAfterTest } from '../../harness/helpers/cleanup.ts'
+import { bindCommands, createRequest } from '../../harness/helpers/commands.ts'
 import {
-  START_MS,
   expectMatchesReference,
+  START_MS,
+  type Step,
+  type SystemUnderTest,
   testClockSkew,
 } from '../../harness/helpers/differential.ts'
-import { closeAfterTest } from '../../harness/helpers/cleanup.ts'
 import { startOrSkipFile } from '../../harness/helpers/installed-server.ts'
-import { bindCommands, createRequest } from '../../harness/helpers/commands.ts'
 import { IS_QUICK } from '../../harness/helpers/settings.ts'
+import { DatabaseServer, POSTGRES } from '../../harness/servers/database.ts'
 
 const server = await startOrSkipFile('PostgreSQL', () => DatabaseServer.start(POSTGRES))
 let admin: pg.Client

@@ -1,11 +1,11 @@
 /** One PostgreSQL server for a test file, and clients of that server. */
+
 import pg from 'pg'
 import { afterAll, beforeAll, onTestFinished } from 'vitest'
-import type { ServerSpec } from '../../harness/servers/database.ts'
 import type { Locks } from '../../../src/index.ts'
 import { connect } from '../../harness/connect.ts'
-import { DatabaseServer } from '../../harness/servers/database.ts'
 import { closeAfterTest } from '../../harness/helpers/cleanup.ts'
+import { DatabaseServer, type ServerSpec } from '../../harness/servers/database.ts'
 
 export let server: DatabaseServer
 /** A superuser's pool, which stays writable if a test makes the role read-only. */

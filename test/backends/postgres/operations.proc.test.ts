@@ -2,6 +2,7 @@
  * Follows the docs on operating the database: backups, replicas, new databases, and unsupported
  * servers.
  */
+
 import { execFile, execFileSync } from 'node:child_process'
 import { dirname, join } from 'node:path'
 import { promisify } from 'node:util'
@@ -9,12 +10,12 @@ import pg from 'pg'
 import { afterAll, beforeAll, describe, expect, test } from 'vitest'
 import { buildMigration } from '../../../src/backends/postgres/install.ts'
 import { sqlGuard } from '../../../src/fencing/index.ts'
-import { connect } from '../../harness/connect.ts'
-import { CliProcess } from '../../harness/helpers/cli.ts'
 import { readSection, readPage } from '../../../tools/docs/pages.ts'
-import { DatabaseServer, POSTGRES, pgbouncer, pgpool } from '../../harness/servers/database.ts'
-import { TcpProxy } from '../../harness/proxies/tcp-proxy.ts'
+import { connect } from '../../harness/connect.ts'
 import { closeAfterTest } from '../../harness/helpers/cleanup.ts'
+import { CliProcess } from '../../harness/helpers/cli.ts'
+import { TcpProxy } from '../../harness/proxies/tcp-proxy.ts'
+import { DatabaseServer, POSTGRES, pgbouncer, pgpool } from '../../harness/servers/database.ts'
 
 const PAGE = 'docs/backends/postgres.md'
 const LOGICAL_WAL_POSTGRES: typeof POSTGRES = {

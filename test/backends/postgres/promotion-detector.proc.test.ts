@@ -1,4 +1,5 @@
 /** Which servers the backend reports for the lock delay, and what that costs. */
+
 import postgres from 'postgres'
 import { describe, expect, test } from 'vitest'
 import { connectToFirstWritableServer } from '../../../src/backends/postgres/connection.ts'

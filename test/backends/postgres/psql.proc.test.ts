@@ -2,6 +2,7 @@
  * With the same URL, environment and home directory, holdfast logs in as `psql` does, or its error
  * names the setting, and following its advice leads to a lock.
  */
+
 import { exec, execFile } from 'node:child_process'
 import * as fs from 'node:fs'
 import { tmpdir } from 'node:os'
@@ -10,9 +11,9 @@ import { promisify } from 'node:util'
 import pg from 'pg'
 import postgresJs from 'postgres'
 import { afterAll, afterEach, beforeAll, describe, expect, test, vi } from 'vitest'
+import { LookupTracker } from '../../../src/backend-kit/connection/lookup-tracker.ts'
 import { connectToFirstWritableServer } from '../../../src/backends/postgres/connection.ts'
 import { parsePostgresUrl } from '../../../src/backends/postgres/url.ts'
-import { LookupTracker } from '../../../src/backend-kit/connection/lookup-tracker.ts'
 import { findServer } from '../../../tools/servers.mjs'
 import { expectLock, getCommands, withLocks } from '../../docs/advice/helpers.ts'
 import { createCertificates } from '../../harness/servers/certificates.ts'

@@ -2,6 +2,7 @@
  * Counts the rows that a command reads. The lock tables can grow a thousandfold between two runs of
  * autovacuum, and a session keeps its plans meanwhile, so no plan may depend on the statistics.
  */
+
 import pg from 'pg'
 import { afterAll, beforeAll, describe, expect, test } from 'vitest'
 import { buildInstallStatement } from '../../../src/backends/postgres/install.ts'

@@ -5,6 +5,7 @@
  * Nothing depends on timing: the clock stands still, a row lock has no timeout, and the first
  * transaction commits only when the second one is blocked or done.
  */
+
 import pg from 'pg'
 import { afterAll, beforeAll, describe, expect, onTestFinished, test } from 'vitest'
 import { buildInstallStatement } from '../../../src/backends/postgres/install.ts'

@@ -1,4 +1,5 @@
 /** A URL or a client that lists several PostgreSQL hosts. */
+
 import pg from 'pg'
 import postgresJs from 'postgres'
 import postgresJs3 from 'postgres3'
@@ -6,8 +7,8 @@ import { afterAll, beforeAll, describe, expect, test } from 'vitest'
 import type { Target } from '../../../src/index.ts'
 import { readError } from '../../docs/advice/helpers.ts'
 import { connect } from '../../harness/connect.ts'
-import { DatabaseServer, POSTGRES } from '../../harness/servers/database.ts'
 import { closeAfterTest } from '../../harness/helpers/cleanup.ts'
+import { DatabaseServer, POSTGRES } from '../../harness/servers/database.ts'
 
 const WAIT = { wait: '15s' } as const
 

@@ -1,4 +1,5 @@
 /** One replica of a ticket shop that keeps its locks and its data on one PostgreSQL server. */
+
 import { setTimeout as sleep } from 'node:timers/promises'
 import pg from 'pg'
 import { postgresGuard } from '../../../src/fencing/index.ts'

@@ -1,4 +1,5 @@
 /** A service whose locks and data share one server, across a restart of that server. */
+
 import { fileURLToPath } from 'node:url'
 import pg from 'pg'
 import { expect, onTestFinished, test } from 'vitest'

@@ -1,4 +1,5 @@
 /** How commands are sent: which commands share a call of the script, and in which order. */
+
 import { Redis } from 'ioredis'
 import { expect, onTestFinished, test } from 'vitest'
 import type {
@@ -7,16 +8,14 @@ import type {
 } from '../../../src/backends/redis/drivers/connection.ts'
 import { adaptClient, createScriptRunner } from '../../../src/backends/redis/drivers/index.ts'
 import { RedisBackend } from '../../../src/backends/redis/index.ts'
+import { BatchSender, type ScriptSender } from '../../../src/backends/redis/queue/batch.ts'
 import { KeyBuilder } from '../../../src/backends/redis/queue/keys.ts'
-import type { ScriptSender } from '../../../src/backends/redis/queue/batch.ts'
-import { BatchSender } from '../../../src/backends/redis/queue/batch.ts'
 import type { Command, LockRequest } from '../../../src/contract.ts'
+import { realRuntime, type Runtime } from '../../../src/runtime/runtime.ts'
 import { connect } from '../../harness/connect.ts'
 import { closeAfterFile, closeAfterTest } from '../../harness/helpers/cleanup.ts'
-import { RedisServer } from '../../harness/servers/redis.ts'
 import { bindCommands, createRequest } from '../../harness/helpers/commands.ts'
-import type { Runtime } from '../../../src/runtime/runtime.ts'
-import { realRuntime } from '../../../src/runtime/runtime.ts'
+import { RedisServer } from '../../harness/servers/redis.ts'
 import {
   INSTRUMENTED_SCRIPTS,
   setClock,

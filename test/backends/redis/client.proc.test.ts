@@ -1,8 +1,7 @@
 /** A user's own Redis client: holdfast uses it, and leaves it unchanged. */
-import type { ChildProcessByStdio } from 'node:child_process'
-import { spawn } from 'node:child_process'
-import type { EventEmitter } from 'node:events'
-import { once } from 'node:events'
+
+import { type ChildProcessByStdio, spawn } from 'node:child_process'
+import { type EventEmitter, once } from 'node:events'
 import { createRequire } from 'node:module'
 import type { Readable, Writable } from 'node:stream'
 import { setTimeout as sleep } from 'node:timers/promises'
@@ -10,16 +9,14 @@ import { Cluster, Redis } from 'ioredis'
 import { Cluster as Cluster5, Redis as Redis5 } from 'ioredis5'
 import { RESP_TYPES, createClient, createClientPool, createCluster } from 'redis'
 import { expect, onTestFinished, test, vi } from 'vitest'
-import type { RedisLike } from '../../../src/backends/redis/index.ts'
-import { redis } from '../../../src/backends/redis/index.ts'
-import type { Backend, WaitingResult } from '../../../src/contract.ts'
-import { MAX_CAPACITY } from '../../../src/contract.ts'
+import { redis, type RedisLike } from '../../../src/backends/redis/index.ts'
+import { type Backend, MAX_CAPACITY, type WaitingResult } from '../../../src/contract.ts'
 import { realRuntime } from '../../../src/runtime/runtime.ts'
 import { connect } from '../../harness/connect.ts'
 import { closeAfterFile, closeAfterTest } from '../../harness/helpers/cleanup.ts'
+import { executeSingle, recordBackendEvents } from '../../harness/helpers/commands.ts'
 import { ReplicaGroup, startSingleNodeCluster } from '../../harness/servers/redis-groups.ts'
 import { RedisServer } from '../../harness/servers/redis.ts'
-import { executeSingle, recordBackendEvents } from '../../harness/helpers/commands.ts'
 
 const server = closeAfterFile(await RedisServer.start())
 

@@ -1,9 +1,9 @@
 /** A client that only lists locks covers the shards that the cluster has now, or fails. */
+
 import { Cluster as Cluster5 } from 'ioredis5'
 import { createCluster } from 'redis'
 import { createCluster as createCluster5 } from 'redis5'
-import type { TestContext } from 'vitest'
-import { expect, test } from 'vitest'
+import { expect, test, type TestContext } from 'vitest'
 import type { Locks, Target } from '../../../src/index.ts'
 import { until } from '../../harness/clocks/host-clock.ts'
 import { connect } from '../../harness/connect.ts'

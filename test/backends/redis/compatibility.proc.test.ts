@@ -1,10 +1,11 @@
 /** Connections that break at each WAIT look like a proxy without that command. */
+
 import { expect, test } from 'vitest'
 import type { Locks } from '../../../src/index.ts'
 import { connect } from '../../harness/connect.ts'
+import { closeAfterFile, closeAfterTest } from '../../harness/helpers/cleanup.ts'
 import { TcpProxy } from '../../harness/proxies/tcp-proxy.ts'
 import { RedisServer } from '../../harness/servers/redis.ts'
-import { closeAfterFile, closeAfterTest } from '../../harness/helpers/cleanup.ts'
 
 const primary = closeAfterFile(await RedisServer.start('--repl-diskless-sync-delay', '0'))
 closeAfterFile(await RedisServer.start('--replicaof', '127.0.0.1', String(primary.port)))

@@ -1,25 +1,25 @@
 /** Connections that a firewall drops, and transient and permanent connection errors. */
+
 import { subscribe, unsubscribe } from 'node:diagnostics_channel'
 import { once } from 'node:events'
-import type { AddressInfo, Socket } from 'node:net'
-import { connect as connectTo, createServer } from 'node:net'
+import { type AddressInfo, connect as connectTo, createServer, type Socket } from 'node:net'
 import { networkInterfaces } from 'node:os'
 import { pipeline } from 'node:stream'
 import { Redis } from 'ioredis'
 import { createClient, createCluster } from 'redis'
 import { createClient as createClient5 } from 'redis5'
 import { expect, onTestFinished, test, vi } from 'vitest'
+import { LookupTracker } from '../../../src/backend-kit/connection/lookup-tracker.ts'
 import { adaptClient } from '../../../src/backends/redis/drivers/index.ts'
 import type { RedisLike } from '../../../src/backends/redis/index.ts'
 import { createBackendForUrl } from '../../../src/connect/connect.ts'
 import { connect } from '../../harness/connect.ts'
-import { TcpProxy } from '../../harness/proxies/tcp-proxy.ts'
 import { closeAfterFile, closeAfterTest } from '../../harness/helpers/cleanup.ts'
 import { expectSurvivesDroppedConnections } from '../../harness/helpers/idle-connections.ts'
+import { TcpProxy } from '../../harness/proxies/tcp-proxy.ts'
 import { IS_BEFORE_REDIS_7 } from '../../harness/servers/redis-compat.ts'
 import { startSingleNodeCluster } from '../../harness/servers/redis-groups.ts'
 import { RedisServer } from '../../harness/servers/redis.ts'
-import { LookupTracker } from '../../../src/backend-kit/connection/lookup-tracker.ts'
 
 const server = closeAfterFile(await RedisServer.start())
 const proxy = closeAfterFile(await TcpProxy.start(server.port))

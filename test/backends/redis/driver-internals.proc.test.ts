@@ -1,4 +1,5 @@
 /** Checks the undocumented members that the adapters use, on the real drivers. */
+
 import { once } from 'node:events'
 import { Socket } from 'node:net'
 import * as ioredis from 'ioredis'

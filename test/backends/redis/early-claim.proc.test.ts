@@ -1,4 +1,5 @@
 /** A release and the claim of a successor in the same client share one batch. */
+
 import { Redis } from 'ioredis'
 import { beforeEach, expect, test } from 'vitest'
 import { adaptClient } from '../../../src/backends/redis/drivers/index.ts'

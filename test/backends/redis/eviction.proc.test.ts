@@ -1,4 +1,5 @@
 /** A server that can evict a held lock gets no new locks, unless the user accepts that risk. */
+
 import { Redis } from 'ioredis'
 import { createClient, createCluster } from 'redis'
 import { expect, test } from 'vitest'

@@ -2,12 +2,12 @@
  * A process often ends right after a release, as when an error leaves a `finally` block. If its
  * next waiter had claimed the lock together with that release, the lock would stay for a whole TTL.
  */
+
 import { Redis } from 'ioredis'
 import { expect, test } from 'vitest'
 import { adaptClient } from '../../../src/backends/redis/drivers/index.ts'
 import { RedisBackend } from '../../../src/backends/redis/index.ts'
-import type { Locks } from '../../../src/index.ts'
-import { connect } from '../../../src/index.ts'
+import { connect, type Locks } from '../../../src/index.ts'
 import { simulatedTime } from '../../../src/testing/simulated.ts'
 import { closeAfterFile, closeAfterTest } from '../../harness/helpers/cleanup.ts'
 import { interceptCommands, listAllQueues } from '../../harness/helpers/commands.ts'

@@ -1,4 +1,5 @@
 /** A check for the releases that a process sends when its event loop runs empty. */
+
 import { execFile } from 'node:child_process'
 import { promisify } from 'node:util'
 import { expect } from 'vitest'

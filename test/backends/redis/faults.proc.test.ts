@@ -2,24 +2,24 @@
  * Servers with unusual replies or settings. `test/robustness/tests` has the faults of servers and
  * connections.
  */
+
 import { execFile } from 'node:child_process'
 import { once } from 'node:events'
 import { readFileSync } from 'node:fs'
-import type { AddressInfo } from 'node:net'
-import { connect as connectTo, createServer } from 'node:net'
+import { type AddressInfo, connect as connectTo, createServer } from 'node:net'
 import { inspect, promisify } from 'node:util'
 import { Redis } from 'ioredis'
 import { beforeEach, expect, onTestFinished, test } from 'vitest'
 import { createBackendForUrl } from '../../../src/connect/connect.ts'
 import type { Lease, Locks } from '../../../src/index.ts'
-import { recordBackendEvents } from '../../harness/helpers/commands.ts'
 import { connect } from '../../harness/connect.ts'
-import { TcpProxy } from '../../harness/proxies/tcp-proxy.ts'
 import { closeAfterTest } from '../../harness/helpers/cleanup.ts'
+import { recordBackendEvents } from '../../harness/helpers/commands.ts'
+import { DAILY } from '../../harness/helpers/jobs.ts'
+import { TcpProxy } from '../../harness/proxies/tcp-proxy.ts'
 import { REDIS_CLI } from '../../harness/servers/binaries.ts'
 import { IS_BEFORE_REDIS_7, filterAclRules } from '../../harness/servers/redis-compat.ts'
 import { RedisServer } from '../../harness/servers/redis.ts'
-import { DAILY } from '../../harness/helpers/jobs.ts'
 
 let server: RedisServer
 let admin: Redis

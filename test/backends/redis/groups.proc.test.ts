@@ -1,4 +1,5 @@
 /** Sentinel and Cluster: a server crashes, or a slot migrates, during the test. */
+
 import { spawn } from 'node:child_process'
 import { once } from 'node:events'
 import { Cluster, Redis } from 'ioredis'
@@ -7,25 +8,27 @@ import { createCluster } from 'redis'
 import { createCluster as createCluster5 } from 'redis5'
 import { describe, expect, onTestFinished, test } from 'vitest'
 import { withoutRetries } from '../../../src/admin/admin.ts'
-import type { Backend } from '../../../src/contract.ts'
+import { FIRST_HEDGE_DELAY_MS } from '../../../src/backend-kit/connection/connection-manager.ts'
 import type { RedisConnectionFactory } from '../../../src/backends/redis/drivers/connection.ts'
 import { RedisBackend, redis } from '../../../src/backends/redis/index.ts'
 import { createClientFromTemplate } from '../../../src/backends/redis/topology/connection-factory.ts'
-import { FIRST_HEDGE_DELAY_MS } from '../../../src/backend-kit/connection/connection-manager.ts'
-import { BackendError } from '../../../src/errors/errors.ts'
-import { SimulatedTime } from '../../../src/testing/simulated.ts'
 import { createBackendForUrl } from '../../../src/connect/connect.ts'
+import type { Backend } from '../../../src/contract.ts'
+import { BackendError } from '../../../src/errors/errors.ts'
 import type { Locks } from '../../../src/index.ts'
+import { SimulatedTime } from '../../../src/testing/simulated.ts'
+import { readPage } from '../../../tools/docs/pages.ts'
 import { connect } from '../../harness/connect.ts'
+import { closeAfterFile, closeAfterTest } from '../../harness/helpers/cleanup.ts'
+import { createServerClock } from '../../harness/helpers/conformance/skip-time.ts'
 import {
   describeConformance,
   createRealTimeFixture,
 } from '../../harness/helpers/conformance/suite.ts'
-import { readPage } from '../../../tools/docs/pages.ts'
-import { filterAclRules } from '../../harness/servers/redis-compat.ts'
+import { expectMutualExclusion } from '../../harness/helpers/mutual-exclusion.ts'
 import { IS_MATRIX } from '../../harness/helpers/settings.ts'
 import { TcpProxy } from '../../harness/proxies/tcp-proxy.ts'
-import { closeAfterFile, closeAfterTest } from '../../harness/helpers/cleanup.ts'
+import { filterAclRules } from '../../harness/servers/redis-compat.ts'
 import {
   ClusterGroup,
   SentinelGroup,
@@ -33,8 +36,6 @@ import {
   startSingleNodeCluster,
 } from '../../harness/servers/redis-groups.ts'
 import { RedisServer } from '../../harness/servers/redis.ts'
-import { expectMutualExclusion } from '../../harness/helpers/mutual-exclusion.ts'
-import { createServerClock } from '../../harness/helpers/conformance/skip-time.ts'
 
 const sentinels = closeAfterFile(await SentinelGroup.start())
 const cluster = closeAfterFile(await ClusterGroup.start())

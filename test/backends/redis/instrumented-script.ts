@@ -1,11 +1,15 @@
 /** A variant of `queue.lua` whose clocks the test sets, and which appends events to a list. */
+
 import type { Redis } from 'ioredis'
 import type {
   RedisConnectionFactory,
   RunScript,
 } from '../../../src/backends/redis/drivers/connection.ts'
-import type { ScriptVariants } from '../../../src/backends/redis/queue/script.ts'
-import { QUEUE_LUA_SOURCE, createScriptVariants } from '../../../src/backends/redis/queue/script.ts'
+import {
+  createScriptVariants,
+  QUEUE_LUA_SOURCE,
+  type ScriptVariants,
+} from '../../../src/backends/redis/queue/script.ts'
 
 /** 1 January 2026. */
 export const START_MS = 1_767_225_600_000

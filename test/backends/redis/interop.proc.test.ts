@@ -2,6 +2,7 @@
  * holdfast with `plainKeys` beside Go's redsync and Python's redis-py. These tests download both
  * libraries, so they run only in the matrix: `npm run test:matrix interop`.
  */
+
 import { execFile, spawn, spawnSync } from 'node:child_process'
 import { once } from 'node:events'
 import { mkdtempSync, rmSync } from 'node:fs'
@@ -12,10 +13,10 @@ import { promisify } from 'node:util'
 import { Redis } from 'ioredis'
 import { afterAll, beforeAll, describe, expect, onTestFinished, test } from 'vitest'
 import { connect } from '../../harness/connect.ts'
-import { killOnExit } from '../../harness/processes/kill-on-exit.ts'
-import { RedisServer } from '../../harness/servers/redis.ts'
 import { closeAfterTest } from '../../harness/helpers/cleanup.ts'
 import { IS_MATRIX } from '../../harness/helpers/settings.ts'
+import { killOnExit } from '../../harness/processes/kill-on-exit.ts'
+import { RedisServer } from '../../harness/servers/redis.ts'
 
 const [LOCK, COUNTER] = ['orders', 'counter']
 const INCREMENTS = 200

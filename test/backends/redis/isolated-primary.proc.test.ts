@@ -1,21 +1,21 @@
 /** A primary of a Redis Cluster has lost its peers, but not its clients. */
+
 import { Cluster } from 'ioredis'
 import { Cluster as Cluster5 } from 'ioredis5'
 import { createCluster } from 'redis'
 import { expect, test } from 'vitest'
 import { adaptClient } from '../../../src/backends/redis/drivers/index.ts'
-import type { RedisLike } from '../../../src/backends/redis/index.ts'
-import { RedisBackend, redis } from '../../../src/backends/redis/index.ts'
+import { redis, RedisBackend, type RedisLike } from '../../../src/backends/redis/index.ts'
 import type { Lease, Locks } from '../../../src/index.ts'
 import { realRuntime } from '../../../src/runtime/runtime.ts'
 import { connect } from '../../harness/connect.ts'
 import { closeAfterTest } from '../../harness/helpers/cleanup.ts'
-import type { RedisServer } from '../../harness/servers/redis.ts'
 import {
   ClusterGroup,
   sendCommand,
   startSingleNodeCluster,
 } from '../../harness/servers/redis-groups.ts'
+import type { RedisServer } from '../../harness/servers/redis.ts'
 
 const DRIVERS = {
   ioredis: (seeds) =>

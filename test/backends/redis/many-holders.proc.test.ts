@@ -1,12 +1,11 @@
 /** With over 100 holders, the script uses a lower bound of their expiry instead of reading them. */
+
 import { Redis } from 'ioredis'
 import { expect, test } from 'vitest'
-import type { QueueCommand } from '../../../src/queue/lock-table.ts'
-import { LockTable } from '../../../src/queue/lock-table.ts'
 import { adaptClient } from '../../../src/backends/redis/drivers/index.ts'
 import { RedisBackend } from '../../../src/backends/redis/index.ts'
-import type { AcquireResult, LockRequest } from '../../../src/contract.ts'
-import { MAX_CAPACITY } from '../../../src/contract.ts'
+import { type AcquireResult, type LockRequest, MAX_CAPACITY } from '../../../src/contract.ts'
+import { LockTable, type QueueCommand } from '../../../src/queue/lock-table.ts'
 import { closeAfterFile } from '../../harness/helpers/cleanup.ts'
 import { executeSingle } from '../../harness/helpers/commands.ts'
 import { RedisServer } from '../../harness/servers/redis.ts'

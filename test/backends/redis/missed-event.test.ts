@@ -1,9 +1,10 @@
 /** A grant without an event shows that a subscription is dead, but says nothing about a later one. */
+
 import { expect, test } from 'vitest'
+import { ConnectionManager } from '../../../src/backend-kit/connection/connection-manager.ts'
 import type { Connection } from '../../../src/backends/redis/drivers/connection.ts'
 import { KeyBuilder } from '../../../src/backends/redis/queue/keys.ts'
 import { Notifications } from '../../../src/backends/redis/queue/notifications.ts'
-import { ConnectionManager } from '../../../src/backend-kit/connection/connection-manager.ts'
 import { simulatedTime } from '../../../src/testing/simulated.ts'
 
 const ref = { name: 'lock:a', ownerToken: 'owner' }

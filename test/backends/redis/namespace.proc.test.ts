@@ -1,18 +1,19 @@
 /** An ACL user that may use only the keys and channels under one prefix. */
+
 import { setImmediate } from 'node:timers/promises'
 import { Cluster, Redis } from 'ioredis'
 import { Redis as Redis5 } from 'ioredis5'
 import { createClient, createCluster } from 'redis'
 import { createClient as createClient5 } from 'redis5'
 import { describe, expect, onTestFinished, test, vi } from 'vitest'
-import { connect } from '../../harness/connect.ts'
-import { filterAclRules } from '../../harness/servers/redis-compat.ts'
-import { sendCommand, startSingleNodeCluster } from '../../harness/servers/redis-groups.ts'
-import { RedisServer } from '../../harness/servers/redis.ts'
 import { redisGuard } from '../../../src/fencing/index.ts'
 import type { Locks, Target } from '../../../src/index.ts'
 import { realRuntime } from '../../../src/runtime/runtime.ts'
+import { connect } from '../../harness/connect.ts'
 import { closeAfterFile, closeAfterTest } from '../../harness/helpers/cleanup.ts'
+import { filterAclRules } from '../../harness/servers/redis-compat.ts'
+import { sendCommand, startSingleNodeCluster } from '../../harness/servers/redis-groups.ts'
+import { RedisServer } from '../../harness/servers/redis.ts'
 import { expectEverythingWorks, expectSeparateNamespaces } from '../all/expect-namespaces.ts'
 
 const LONG_TIMEOUT = { requestTimeoutMs: 60_000 }

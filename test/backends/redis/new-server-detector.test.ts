@@ -1,4 +1,5 @@
 /** The cases of the detector that depend on a server's uptime, on simulated time. */
+
 import { expect, test } from 'vitest'
 import type { Connection } from '../../../src/backends/redis/drivers/connection.ts'
 import { NewServerDetector } from '../../../src/backends/redis/topology/new-server-detector.ts'

@@ -1,4 +1,5 @@
 /** Which restarts and promotions the backend reports for the lock delay, on every topology. */
+
 import { randomUUID } from 'node:crypto'
 import { Redis } from 'ioredis'
 import * as nodeRedis from 'redis'
@@ -6,8 +7,8 @@ import { describe, expect, onTestFinished, test, vi } from 'vitest'
 import { RedisBackend } from '../../../src/backends/redis/index.ts'
 import { createClientForLocation } from '../../../src/backends/redis/topology/connection-factory.ts'
 import { parseRedisUrl } from '../../../src/backends/redis/url.ts'
-import type { NewServerEvent } from '../../../src/contract.ts'
 import { createSharedRequest } from '../../../src/command.ts'
+import type { NewServerEvent } from '../../../src/contract.ts'
 import { readPage } from '../../../tools/docs/pages.ts'
 import { connect } from '../../harness/connect.ts'
 import { closeAfterTest } from '../../harness/helpers/cleanup.ts'

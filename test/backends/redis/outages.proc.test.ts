@@ -2,12 +2,12 @@
  * A server that starts after its clients, or has an outage. A caller with `wait` outlasts both,
  * with any client.
  */
+
 import { Redis } from 'ioredis'
 import { createClient } from 'redis'
 import { beforeEach, expect, onTestFinished, test } from 'vitest'
 import type { RedisLike } from '../../../src/backends/redis/index.ts'
-import type { Locks } from '../../../src/index.ts'
-import { connect } from '../../../src/index.ts'
+import { connect, type Locks } from '../../../src/index.ts'
 import { closeAfterTest } from '../../harness/helpers/cleanup.ts'
 import { acquireDuringOutage } from '../../harness/helpers/outage.ts'
 import { RedisServer } from '../../harness/servers/redis.ts'

@@ -1,19 +1,19 @@
 /** One primary of a Redis Cluster is paused. */
+
 import { Cluster } from 'ioredis'
 import { createCluster } from 'redis'
 import { expect, onTestFinished, test } from 'vitest'
-import { connect } from '../../harness/connect.ts'
-import { ClusterGroup } from '../../harness/servers/redis-groups.ts'
-import type { RedisBackend } from '../../../src/backends/redis/index.ts'
-import { redis } from '../../../src/backends/redis/index.ts'
+import { redis, type RedisBackend } from '../../../src/backends/redis/index.ts'
 import type { Backend } from '../../../src/contract.ts'
 import { Dispatcher } from '../../../src/core/dispatch/dispatcher.ts'
+import { Log } from '../../../src/log/log.ts'
 import { realRuntime } from '../../../src/runtime/runtime.ts'
 import { Timing } from '../../../src/runtime/timing.ts'
-import { Log } from '../../../src/log/log.ts'
-import { recordBackendEvents } from '../../harness/helpers/commands.ts'
+import { connect } from '../../harness/connect.ts'
 import { closeAfterTest } from '../../harness/helpers/cleanup.ts'
+import { recordBackendEvents } from '../../harness/helpers/commands.ts'
 import { resetIfDead } from '../../harness/helpers/reset-if-dead.ts'
+import { ClusterGroup } from '../../harness/servers/redis-groups.ts'
 
 /** Leaves it to the test to reset the connections. */
 function createDispatcherWithoutResets(backend: RedisBackend): Dispatcher {

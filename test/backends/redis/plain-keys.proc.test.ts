@@ -1,20 +1,20 @@
 /** With `plainKeys`, locks exclude clients that use `SET key value NX PX`. */
+
 import { setTimeout as sleep } from 'node:timers/promises'
 import { Cluster, Redis } from 'ioredis'
 import { createClient } from 'redis'
 import { describe, expect, onTestFinished, test, vi } from 'vitest'
-import type { TestOptions } from '../../harness/connect.ts'
-import { connect } from '../../harness/connect.ts'
+import { createRedisBackendFromUrl } from '../../../src/backends/redis/index.ts'
+import { parseRedisUrl } from '../../../src/backends/redis/url.ts'
+import type { Locks } from '../../../src/index.ts'
+import { connect, type TestOptions } from '../../harness/connect.ts'
+import { closeAfterFile, closeAfterTest } from '../../harness/helpers/cleanup.ts'
+import { CliSandbox } from '../../harness/helpers/cli.ts'
+import { DAILY } from '../../harness/helpers/jobs.ts'
 import { TcpProxy } from '../../harness/proxies/tcp-proxy.ts'
 import { ClusterGroup, ReplicaGroup, SentinelGroup } from '../../harness/servers/redis-groups.ts'
 import { RedisServer } from '../../harness/servers/redis.ts'
 import { isTwemproxyMissing, startTwemproxy } from '../../harness/servers/twemproxy.ts'
-import { createRedisBackendFromUrl } from '../../../src/backends/redis/index.ts'
-import { parseRedisUrl } from '../../../src/backends/redis/url.ts'
-import type { Locks } from '../../../src/index.ts'
-import { CliSandbox } from '../../harness/helpers/cli.ts'
-import { closeAfterFile, closeAfterTest } from '../../harness/helpers/cleanup.ts'
-import { DAILY } from '../../harness/helpers/jobs.ts'
 
 const server = closeAfterFile(await RedisServer.start())
 const other = closeAfterFile(new Redis(server.port))

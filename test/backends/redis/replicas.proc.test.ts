@@ -1,28 +1,28 @@
 /** With the option `replicas`, a grant counts only if the replicas have it. */
+
 import { spawn } from 'node:child_process'
 import { subscribe, unsubscribe } from 'node:diagnostics_channel'
 import { once } from 'node:events'
 import { Cluster, Redis } from 'ioredis'
 import { createClient } from 'redis'
 import { afterEach, describe, expect, onTestFinished, test, vi } from 'vitest'
-import type { RedisLike } from '../../../src/backends/redis/index.ts'
 import { adaptClient } from '../../../src/backends/redis/drivers/index.ts'
-import { createClientForLocation } from '../../../src/backends/redis/topology/connection-factory.ts'
 import {
-  RedisBackend,
-  redis,
   createRedisBackendFromUrl,
+  redis,
+  RedisBackend,
+  type RedisLike,
 } from '../../../src/backends/redis/index.ts'
+import { createClientForLocation } from '../../../src/backends/redis/topology/connection-factory.ts'
 import { parseRedisUrl } from '../../../src/backends/redis/url.ts'
 import type { Locks } from '../../../src/index.ts'
 import { realRuntime } from '../../../src/runtime/runtime.ts'
-import { TcpProxy } from '../../harness/proxies/tcp-proxy.ts'
-import type { TestOptions } from '../../harness/connect.ts'
-import { connect } from '../../harness/connect.ts'
+import { connect, type TestOptions } from '../../harness/connect.ts'
 import { closeAfterFile, closeAfterTest } from '../../harness/helpers/cleanup.ts'
+import { DAILY } from '../../harness/helpers/jobs.ts'
+import { TcpProxy } from '../../harness/proxies/tcp-proxy.ts'
 import { ReplicaGroup, sendCommand } from '../../harness/servers/redis-groups.ts'
 import { expectReleasedBeforeExit } from './exit.ts'
-import { DAILY } from '../../harness/helpers/jobs.ts'
 
 /** The timeout for a healthy replica. A request with a broken one takes this long. */
 const REPLICA_TIMEOUT = { replicaTimeoutMs: 3000 } as const

@@ -1,10 +1,10 @@
 /** How long Redis keeps the keys of a name, and the clock steps that this makes safe. */
+
 import { Redis } from 'ioredis'
 import { afterAll, beforeEach, describe, expect, onTestFinished, test } from 'vitest'
 import { adaptClient } from '../../../src/backends/redis/drivers/index.ts'
 import { RedisBackend } from '../../../src/backends/redis/index.ts'
-import type { Locks } from '../../../src/index.ts'
-import { connect } from '../../../src/index.ts'
+import { connect, type Locks } from '../../../src/index.ts'
 import { FakeClock } from '../../harness/clocks/fake-clock.ts'
 import { closeAfterFile, closeAfterTest } from '../../harness/helpers/cleanup.ts'
 import { listAllQueues } from '../../harness/helpers/commands.ts'

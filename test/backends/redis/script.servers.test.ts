@@ -1,26 +1,32 @@
 /** Compares the script on a real server with the reference. */
+
+import assert from 'node:assert/strict'
 import * as fc from 'fast-check'
 import { Redis } from 'ioredis'
-import assert from 'node:assert/strict'
 import { expect, onTestFinished, test } from 'vitest'
-import type { AcquireResult, LockRequest, HeldResult } from '../../../src/contract.ts'
-import { MAX_CAPACITY } from '../../../src/contract.ts'
-import type { QueueCommand } from '../../../src/queue/lock-table.ts'
-import { LockTable } from '../../../src/queue/lock-table.ts'
 import { adaptClient } from '../../../src/backends/redis/drivers/index.ts'
 import { RedisBackend } from '../../../src/backends/redis/index.ts'
 import { createScriptVariants } from '../../../src/backends/redis/queue/script.ts'
-import type { Wakeup, Step, SystemUnderTest } from '../../harness/helpers/differential.ts'
 import {
-  START_MS,
-  expectMatchesReference,
-  testClockSkew,
-} from '../../harness/helpers/differential.ts'
+  type AcquireResult,
+  type HeldResult,
+  type LockRequest,
+  MAX_CAPACITY,
+} from '../../../src/contract.ts'
+import { LockTable, type QueueCommand } from '../../../src/queue/lock-table.ts'
 import { closeAfterFile, closeAfterTest } from '../../harness/helpers/cleanup.ts'
-import { RedisServer } from '../../harness/servers/redis.ts'
-import { startOrSkipFile } from '../../harness/helpers/installed-server.ts'
 import { bindCommands } from '../../harness/helpers/commands.ts'
+import {
+  expectMatchesReference,
+  START_MS,
+  type Step,
+  type SystemUnderTest,
+  testClockSkew,
+  type Wakeup,
+} from '../../harness/helpers/differential.ts'
+import { startOrSkipFile } from '../../harness/helpers/installed-server.ts'
 import { IS_QUICK } from '../../harness/helpers/settings.ts'
+import { RedisServer } from '../../harness/servers/redis.ts'
 import { setClock, INSTRUMENTED_SCRIPTS, INSTRUMENTED_SOURCE } from './instrumented-script.ts'
 
 const server = await startOrSkipFile('Redis', () => RedisServer.start())

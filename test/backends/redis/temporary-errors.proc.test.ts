@@ -1,4 +1,5 @@
 /** States that a server or a proxy leaves by itself are outages, which a `wait` outlasts. */
+
 import { createCluster } from 'redis5'
 import { expect, test } from 'vitest'
 import { toRedisBackendError } from '../../../src/backends/redis/errors.ts'

@@ -1,9 +1,9 @@
 /** Connections with TLS, through Unix sockets, and through sentinels with a password. */
+
 import { execFile } from 'node:child_process'
 import { once } from 'node:events'
 import { mkdirSync, mkdtempSync, readFileSync, rmSync } from 'node:fs'
-import type { AddressInfo } from 'node:net'
-import { connect as connectTo } from 'node:net'
+import { type AddressInfo, connect as connectTo } from 'node:net'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { pipeline } from 'node:stream'
@@ -12,22 +12,21 @@ import { inspect, promisify } from 'node:util'
 import { Cluster, Redis } from 'ioredis'
 import * as nodeRedis from 'redis'
 import { afterAll, beforeAll, describe, expect, onTestFinished, test } from 'vitest'
+import { RedisBackend, type RedisLike } from '../../../src/backends/redis/index.ts'
 import { createClientForLocation } from '../../../src/backends/redis/topology/connection-factory.ts'
-import type { RedisLike } from '../../../src/backends/redis/index.ts'
-import { RedisBackend } from '../../../src/backends/redis/index.ts'
 import { parseRedisUrl } from '../../../src/backends/redis/url.ts'
 import type { Locks } from '../../../src/index.ts'
 import { connect } from '../../harness/connect.ts'
-import { createCertificates } from '../../harness/servers/certificates.ts'
 import { closeAfterTest } from '../../harness/helpers/cleanup.ts'
 import { CliSandbox } from '../../harness/helpers/cli.ts'
+import { createCertificates } from '../../harness/servers/certificates.ts'
+import { freePort } from '../../harness/servers/free-port.ts'
 import {
   ClusterGroup,
   SentinelGroup,
   sendCommand,
   startSingleNodeCluster,
 } from '../../harness/servers/redis-groups.ts'
-import { freePort } from '../../harness/servers/free-port.ts'
 import { RedisServer } from '../../harness/servers/redis.ts'
 
 const directory = mkdtempSync(join(tmpdir(), 'holdfast-ways-'))

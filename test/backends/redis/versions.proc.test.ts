@@ -1,7 +1,7 @@
 /** Old and new servers: a server that can grant a lock can also renew and release it. */
+
 import { once } from 'node:events'
-import type { AddressInfo } from 'node:net'
-import { connect as connectTo, createServer } from 'node:net'
+import { type AddressInfo, connect as connectTo, createServer } from 'node:net'
 import { Redis } from 'ioredis'
 import { createClient } from 'redis'
 import { expect, onTestFinished, test } from 'vitest'
@@ -9,10 +9,9 @@ import { adaptClient } from '../../../src/backends/redis/drivers/index.ts'
 import { RedisBackend, redis } from '../../../src/backends/redis/index.ts'
 import { connect } from '../../harness/connect.ts'
 import { closeAfterFile, closeAfterTest } from '../../harness/helpers/cleanup.ts'
-import type { Topology } from '../../harness/servers/redis-groups.ts'
-import { startSingleNodeCluster } from '../../harness/servers/redis-groups.ts'
-import { RedisServer } from '../../harness/servers/redis.ts'
 import { bindCommands } from '../../harness/helpers/commands.ts'
+import { startSingleNodeCluster, type Topology } from '../../harness/servers/redis-groups.ts'
+import { RedisServer } from '../../harness/servers/redis.ts'
 import { withScriptListener } from './instrumented-script.ts'
 
 const admin = closeAfterFile(new Redis(closeAfterFile(await RedisServer.start()).port))

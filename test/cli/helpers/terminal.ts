@@ -1,9 +1,9 @@
 /** Drives a real terminal through tmux: sends keys and reads the screen. */
+
 import { execFileSync, spawnSync } from 'node:child_process'
 import { join } from 'node:path'
 import { onTestFinished } from 'vitest'
-import type { CliSandbox } from '../../harness/helpers/cli.ts'
-import { BIN, until } from '../../harness/helpers/cli.ts'
+import { BIN, type CliSandbox, until } from '../../harness/helpers/cli.ts'
 
 export const hasTmux: boolean = spawnSync('tmux', ['-V']).status === 0
 

@@ -2,6 +2,7 @@
  * A client that the last release accepts and the current version refuses. After the change that the
  * error advises, an old and a new process exclude each other.
  */
+
 import type * as ioredis from 'ioredis'
 import type * as mongodb from 'mongodb'
 import type pg from 'pg'
@@ -11,10 +12,13 @@ import { describe, expect, test } from 'vitest'
 import type { ConnectOptions, Target } from '../../../dist/index.js'
 import { closeAfterFile } from '../../harness/helpers/cleanup.ts'
 import type { WorkerContext } from '../../harness/helpers/worker.ts'
-import type { Worker } from '../../harness/helpers/workers.ts'
-import { startWorker } from '../../harness/helpers/workers.ts'
-import type { ServerSpec } from '../../harness/servers/database.ts'
-import { DatabaseServer, POSTGRES, SINGLE_MONGODB } from '../../harness/servers/database.ts'
+import { startWorker, type Worker } from '../../harness/helpers/workers.ts'
+import {
+  DatabaseServer,
+  POSTGRES,
+  type ServerSpec,
+  SINGLE_MONGODB,
+} from '../../harness/servers/database.ts'
 import { RedisServer } from '../../harness/servers/redis.ts'
 import { checkOutLastRelease } from './versions.ts'
 

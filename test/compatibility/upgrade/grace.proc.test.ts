@@ -1,4 +1,5 @@
 /** The grace period after `maxHold` on each server, beside a process of the last release. */
+
 import { setTimeout as sleep } from 'node:timers/promises'
 import { expect, onTestFinished, test } from 'vitest'
 import { connect } from '../../../src/index.ts'

@@ -1,7 +1,7 @@
 /** Started jobs of the last release beside those of the present version, on one log. */
+
 import { afterAll, beforeAll, expect, test } from 'vitest'
-import type { JobContext, Locks } from '../../../src/index.ts'
-import { connect } from '../../../src/index.ts'
+import { connect, type JobContext, type Locks } from '../../../src/index.ts'
 import { closeAfterTest } from '../../harness/helpers/cleanup.ts'
 import { DAILY, NOON_TIME_ZONE } from '../../harness/helpers/jobs.ts'
 import { RedisServer } from '../../harness/servers/redis.ts'

@@ -2,6 +2,7 @@
  * The first release locks in local files if it has no URL. Such a program upgrades by writing
  * `file:`, and must then exclude the old processes that are still running.
  */
+
 import { join } from 'node:path'
 import { pathToFileURL } from 'node:url'
 import { build } from 'rolldown'

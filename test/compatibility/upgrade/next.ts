@@ -2,6 +2,7 @@
  * Patches that simulate the next two versions, following CONTRIBUTING.md. The first stores an
  * additional field and reads a new format. The second writes that format.
  */
+
 import type { Patch } from '../../simulation/mutant.ts'
 
 /** Source code that renames the functions that read or write the format of a row. */

@@ -3,6 +3,7 @@
  * and the current version with a simulated next one. `npm run test:matrix upgrade` tests all
  * servers, with a rolling deploy of six replicas.
  */
+
 import { execFile } from 'node:child_process'
 import { mkdtempSync, readFileSync, rmSync, writeFileSync } from 'node:fs'
 import { tmpdir } from 'node:os'
@@ -13,19 +14,24 @@ import * as fc from 'fast-check'
 import { Redis } from 'ioredis'
 import pg from 'pg'
 import { afterAll, beforeAll, describe, expect, onTestFinished, test } from 'vitest'
-import type { LogOp } from '../../../src/backends/file/log-line.ts'
-import type { ReplicaState } from '../../../src/backends/file/replica.ts'
-import { Replica } from '../../../src/backends/file/replica.ts'
-import type { Backend, Command } from '../../../src/contract.ts'
 import { versionError } from '../../../src/backend-kit/errors.ts'
+import type { LogOp } from '../../../src/backends/file/log-line.ts'
+import { Replica, type ReplicaState } from '../../../src/backends/file/replica.ts'
+import type * as connecting from '../../../src/connect/connect.ts'
+import type { Backend, Command } from '../../../src/contract.ts'
 import type { Lease, Locks } from '../../../src/index.ts'
+import type * as runtime from '../../../src/runtime/runtime.ts'
 import type { BackendFixture } from '../../../src/testing/index.ts'
+import type { FakeClock } from '../../harness/clocks/fake-clock.ts'
+import { closeAfterTest } from '../../harness/helpers/cleanup.ts'
+import { createServerClock } from '../../harness/helpers/conformance/skip-time.ts'
 import {
   describeConformance,
   createRealTimeFixture,
 } from '../../harness/helpers/conformance/suite.ts'
-import type * as runtime from '../../../src/runtime/runtime.ts'
-import type * as connecting from '../../../src/connect/connect.ts'
+import { DAILY } from '../../harness/helpers/jobs.ts'
+import { IS_LONG, RUN_MULTIPLIER } from '../../harness/helpers/settings.ts'
+import { createTempDirectory, startWorker, type Worker } from '../../harness/helpers/workers.ts'
 import {
   DatabaseServer,
   MARIADB,
@@ -34,18 +40,11 @@ import {
   SYNCED_POSTGRES,
   withFakeClock,
 } from '../../harness/servers/database.ts'
-import { IS_LONG, RUN_MULTIPLIER } from '../../harness/helpers/settings.ts'
-import type { FakeClock } from '../../harness/clocks/fake-clock.ts'
 import { Etcd } from '../../harness/servers/etcd.ts'
-import { closeAfterTest } from '../../harness/helpers/cleanup.ts'
-import { DAILY } from '../../harness/helpers/jobs.ts'
 import { startMariadb } from '../../harness/servers/mariadb.ts'
 import { RedisServer } from '../../harness/servers/redis.ts'
-import type { Worker } from '../../harness/helpers/workers.ts'
-import { startWorker, createTempDirectory } from '../../harness/helpers/workers.ts'
 import { AFTER_NEXT, NEXT } from './next.ts'
 import { checkOutReleases, createPatchedVersion, load, loadConnect } from './versions.ts'
-import { createServerClock } from '../../harness/helpers/conformance/skip-time.ts'
 
 const releases = checkOutReleases()
 const currentVersion = fileURLToPath(new URL('../../..', import.meta.url))

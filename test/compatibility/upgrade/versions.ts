@@ -2,6 +2,7 @@
  * The versions that the current one must interoperate with: older ones from git, and later ones
  * simulated by patches. All run from source.
  */
+
 import { execFileSync } from 'node:child_process'
 import {
   cpSync,
@@ -17,8 +18,7 @@ import { join } from 'node:path'
 import { fileURLToPath, pathToFileURL } from 'node:url'
 import { afterAll } from 'vitest'
 import { BASELINE_COMMIT, extractSource } from '../../harness/baseline.ts'
-import { applyPatches } from '../../simulation/mutant.ts'
-import type { Patch } from '../../simulation/mutant.ts'
+import { applyPatches, type Patch } from '../../simulation/mutant.ts'
 
 const root = fileURLToPath(new URL('../../..', import.meta.url))
 

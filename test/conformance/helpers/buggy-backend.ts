@@ -1,4 +1,5 @@
 /** Backends with one deliberate bug each. The conformance suite must detect every bug. */
+
 import type {
   Backend,
   RequestRef,
@@ -9,8 +10,7 @@ import type {
 import { BackendError } from '../../../src/errors/errors.ts'
 import type { ClockReading } from '../../../src/queue/lock-table.ts'
 import type { Clocks } from '../../../src/runtime/runtime.ts'
-import type { QueueBug } from '../../queue/model.ts'
-import { Model } from '../../queue/model.ts'
+import { Model, type QueueBug } from '../../queue/model.ts'
 
 /** Bugs outside the queue logic. Bugs in the queue logic are in test/queue/model.ts. */
 export type BackendBug =

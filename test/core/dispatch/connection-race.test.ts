@@ -1,13 +1,14 @@
 /** The timeline at the top of `reset-policy.ts`, with the real connection manager. */
+
 import { expect, test } from 'vitest'
-import { memoryBackend } from '../../../src/backends/memory/index.ts'
 import { ConnectionManager } from '../../../src/backend-kit/connection/connection-manager.ts'
+import { memoryBackend } from '../../../src/backends/memory/index.ts'
+import { getQueueName } from '../../../src/command.ts'
 import type { Backend, Command, CommandResult } from '../../../src/contract.ts'
 import { BackendError } from '../../../src/errors/errors.ts'
 import { connect } from '../../../src/index.ts'
 import { sleepFor } from '../../../src/runtime/runtime.ts'
 import { simulatedTime } from '../../../src/testing/simulated.ts'
-import { getQueueName } from '../../../src/command.ts'
 
 /** Creates a connected client. A read takes one round trip, and so does a set-up. */
 async function setUp() {

@@ -1,12 +1,11 @@
 /** A firewall silently drops an idle connection. The client resends its commands over a new one. */
+
 import { describe, expect, test } from 'vitest'
 import { memoryBackend } from '../../../src/backends/memory/index.ts'
 import type { Backend, Command, CommandResult } from '../../../src/contract.ts'
 import { BackendError } from '../../../src/errors/errors.ts'
-import type { ConnectOptions, Locks } from '../../../src/index.ts'
-import { connect } from '../../../src/index.ts'
-import type { SimulatedTime } from '../../../src/testing/simulated.ts'
-import { simulatedTime } from '../../../src/testing/simulated.ts'
+import { connect, type ConnectOptions, type Locks } from '../../../src/index.ts'
+import { type SimulatedTime, simulatedTime } from '../../../src/testing/simulated.ts'
 import { createBackendView } from '../../harness/helpers/backend-view.ts'
 
 interface Fixture {

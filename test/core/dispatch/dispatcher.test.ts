@@ -1,8 +1,9 @@
 /** Flow control: under overload, callers wait, and held locks are kept. */
+
 import * as fc from 'fast-check'
 import { describe, expect, test } from 'vitest'
-import type { Lease } from '../../../src/index.ts'
 import { getQueueName } from '../../../src/command.ts'
+import type { Lease } from '../../../src/index.ts'
 import { collectEvents, trackOutcome } from '../../harness/helpers/world.ts'
 import { createSlowServer, countOutcomes } from '../slow-server.ts'
 

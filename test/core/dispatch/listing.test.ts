@@ -1,4 +1,5 @@
 /** A page of a listing cannot be resent, so a ping first replaces a connection that may be dead. */
+
 import { expect, test } from 'vitest'
 import { memoryBackend } from '../../../src/backends/memory/index.ts'
 import type { Backend } from '../../../src/contract.ts'

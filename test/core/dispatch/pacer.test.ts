@@ -1,12 +1,12 @@
 /** Callers must not keep a server so busy that each of their grants expires before it arrives. */
+
 import { expect, test } from 'vitest'
 import { memoryBackend } from '../../../src/backends/memory/index.ts'
-import type { Priority } from '../../../src/core/dispatch/dispatcher.ts'
-import { Dispatcher } from '../../../src/core/dispatch/dispatcher.ts'
+import { Dispatcher, type Priority } from '../../../src/core/dispatch/dispatcher.ts'
 import type { Locks } from '../../../src/locks.ts'
+import { Log } from '../../../src/log/log.ts'
 import { Timing } from '../../../src/runtime/timing.ts'
 import { simulatedTime } from '../../../src/testing/simulated.ts'
-import { Log } from '../../../src/log/log.ts'
 import { countOutcomes, createSlowServer } from '../slow-server.ts'
 
 const HOUR_MS = 3_600_000

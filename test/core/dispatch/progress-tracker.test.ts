@@ -1,4 +1,5 @@
 /** Rules of progress and flow control that no other fast test depends on. */
+
 import { expect, test } from 'vitest'
 import { getQueueName } from '../../../src/command.ts'
 import { countOutcomes, createSlowServer } from '../slow-server.ts'

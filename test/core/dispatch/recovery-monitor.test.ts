@@ -1,10 +1,15 @@
 /** A retry that is sleeping wakes when the server is back. */
+
 import { expect, test } from 'vitest'
 import { BackendError } from '../../../src/errors/errors.ts'
-import type { CallKind } from '../../harness/proxies/faulty-backend.ts'
 import { DAILY } from '../../harness/helpers/jobs.ts'
-import type { World } from '../../harness/helpers/world.ts'
-import { trackOutcome, collectWarnings, createWorld } from '../../harness/helpers/world.ts'
+import {
+  collectWarnings,
+  createWorld,
+  trackOutcome,
+  type World,
+} from '../../harness/helpers/world.ts'
+import type { CallKind } from '../../harness/proxies/faulty-backend.ts'
 
 const REFUSED = { fail: new BackendError('UNAVAILABLE', 'the connection was refused') }
 

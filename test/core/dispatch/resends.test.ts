@@ -1,4 +1,5 @@
 /** How often the client resends a command, if the resends fail too. */
+
 import { expect, test } from 'vitest'
 import { memoryBackend } from '../../../src/backends/memory/index.ts'
 import { BackendError } from '../../../src/errors/errors.ts'

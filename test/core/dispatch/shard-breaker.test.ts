@@ -1,11 +1,11 @@
 /** One shard hangs while the others reply. */
+
 import { describe, expect, test } from 'vitest'
 import { withoutRetries } from '../../../src/admin/admin.ts'
-import { BackendError } from '../../../src/errors/errors.ts'
 import { getQueueName } from '../../../src/command.ts'
+import { BackendError } from '../../../src/errors/errors.ts'
 import { collectWarnings, trackOutcome } from '../../harness/helpers/world.ts'
-import type { SlowServer } from '../slow-server.ts'
-import { createSlowServer, countOutcomes } from '../slow-server.ts'
+import { countOutcomes, createSlowServer, type SlowServer } from '../slow-server.ts'
 
 test('a hung shard fails only its own names, even if they fill the window', async () => {
   const server = createSlowServer(1)

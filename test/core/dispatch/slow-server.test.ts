@@ -1,4 +1,5 @@
 /** A server that is slow, and one that makes no progress. For overload, see dispatcher.test.ts. */
+
 import { expect, test } from 'vitest'
 import { getQueueName } from '../../../src/command.ts'
 import { collectEvents } from '../../harness/helpers/world.ts'

@@ -1,14 +1,12 @@
 /** The server loses its data: holders lose their leases, and waiters queue again after a pause. */
+
 import { expect, test } from 'vitest'
 import { memoryBackend } from '../../../src/backends/memory/index.ts'
-import type { Command, BackendEvent } from '../../../src/contract.ts'
+import type { Backend, BackendEvent, Command } from '../../../src/contract.ts'
 import { BackendError } from '../../../src/errors/errors.ts'
-import type { Backend } from '../../../src/contract.ts'
-import type { Locks } from '../../../src/index.ts'
-import { connect } from '../../../src/index.ts'
+import { connect, type Locks } from '../../../src/index.ts'
+import { type Clocks, sleepFor } from '../../../src/runtime/runtime.ts'
 import { simulatedTime } from '../../../src/testing/simulated.ts'
-import type { Clocks } from '../../../src/runtime/runtime.ts'
-import { sleepFor } from '../../../src/runtime/runtime.ts'
 import { executeSingle, interceptCommands } from '../../harness/helpers/commands.ts'
 
 interface VolatileServer {

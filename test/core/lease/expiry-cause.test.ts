@@ -1,4 +1,5 @@
 /** The error of an expired lease says whether the process itself held up the renewals. */
+
 import { expect, test } from 'vitest'
 import { memoryBackend } from '../../../src/backends/memory/index.ts'
 import { connect } from '../../../src/connect/connect.ts'

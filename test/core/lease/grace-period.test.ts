@@ -1,7 +1,11 @@
 import { describe, expect, test } from 'vitest'
 import type { Locks } from '../../../src/index.ts'
-import type { ProcessOptions, World } from '../../harness/helpers/world.ts'
-import { createWorld, trackOutcome } from '../../harness/helpers/world.ts'
+import {
+  createWorld,
+  type ProcessOptions,
+  trackOutcome,
+  type World,
+} from '../../harness/helpers/world.ts'
 
 const MAX_HOLD_MS = 10_000
 const HOUR_MS = 3_600_000

@@ -1,12 +1,13 @@
 /** What `run` reports when its function uses guarded transactions, in simulated time. */
+
 import { describe, expect, test } from 'vitest'
 import type { BaseLease, InternalLease } from '../../../src/core/lease/lease.ts'
 import { sleepFor } from '../../../src/runtime/runtime.ts'
-import type { ProcessOptions } from '../../harness/helpers/world.ts'
 import {
   collectEvents,
   collectWarnings,
   createWorld,
+  type ProcessOptions,
   trackOutcome,
 } from '../../harness/helpers/world.ts'
 

@@ -2,6 +2,7 @@
  * The client checks its deadline itself after a blocked event loop. In these tests, neither a timer
  * nor the server can reveal the loss first: the server keeps the lease 10 s longer than the client.
  */
+
 import { expect, test } from 'vitest'
 import type { LeaseHandle } from '../../../src/core/lease/lease.ts'
 import { interceptCommands } from '../../harness/helpers/commands.ts'

@@ -1,13 +1,12 @@
 import { expect, test } from 'vitest'
-import { closeAfterTest } from '../../harness/helpers/cleanup.ts'
-import { interceptCommands, bindCommands } from '../../harness/helpers/commands.ts'
+import { memoryBackend } from '../../../src/backends/memory/index.ts'
+import { connect } from '../../../src/connect/connect.ts'
 import type { Backend } from '../../../src/contract.ts'
 import { BackendError } from '../../../src/errors/errors.ts'
-import { memoryBackend } from '../../../src/backends/memory/index.ts'
 import type { Locks } from '../../../src/locks.ts'
-import { connect } from '../../../src/connect/connect.ts'
-import type { SimulatedTime } from '../../../src/testing/simulated.ts'
-import { simulatedTime } from '../../../src/testing/simulated.ts'
+import { type SimulatedTime, simulatedTime } from '../../../src/testing/simulated.ts'
+import { closeAfterTest } from '../../harness/helpers/cleanup.ts'
+import { interceptCommands, bindCommands } from '../../harness/helpers/commands.ts'
 
 interface Fixture {
   readonly time: SimulatedTime

@@ -1,9 +1,9 @@
 import { expect, test } from 'vitest'
-import { interceptCommands } from '../../harness/helpers/commands.ts'
 import { BackendError } from '../../../src/errors/errors.ts'
 import type { LeaseLostError } from '../../../src/index.ts'
-import type { FaultPlan } from '../../harness/proxies/faulty-backend.ts'
+import { interceptCommands } from '../../harness/helpers/commands.ts'
 import { trackOutcome, createWorld } from '../../harness/helpers/world.ts'
+import type { FaultPlan } from '../../harness/proxies/faulty-backend.ts'
 
 /** The renewals from the `first` to the `last` are lost before they reach the backend. */
 const dropRenewals =

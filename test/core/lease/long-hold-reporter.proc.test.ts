@@ -1,4 +1,5 @@
 /** The warning of a long hold under `NODE_DEBUG`, which a process reads only when it starts. */
+
 import { execFile } from 'node:child_process'
 import { promisify } from 'node:util'
 import { expect, test } from 'vitest'

@@ -1,10 +1,14 @@
 /** The default `maxHold`, and the warning of a long hold, in simulated time. */
+
 import { AsyncLocalStorage } from 'node:async_hooks'
 import { describe, expect, test } from 'vitest'
-import type { Locks } from '../../../src/index.ts'
-import { connect } from '../../../src/index.ts'
-import type { ProcessOptions } from '../../harness/helpers/world.ts'
-import { collectWarnings, createWorld, trackOutcome } from '../../harness/helpers/world.ts'
+import { connect, type Locks } from '../../../src/index.ts'
+import {
+  collectWarnings,
+  createWorld,
+  type ProcessOptions,
+  trackOutcome,
+} from '../../harness/helpers/world.ts'
 
 const MINUTE_MS = 60_000
 const hang = (): Promise<never> => new Promise(() => {})

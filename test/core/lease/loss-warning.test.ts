@@ -1,9 +1,15 @@
 /** Each lost lease is reported exactly once: by a rejection, or else by a warning. */
+
 import { AsyncLocalStorage } from 'node:async_hooks'
 import { describe, expect, onTestFinished, test, vi } from 'vitest'
 import type { BaseLease, Lease, Locks } from '../../../src/index.ts'
-import type { ProcessOptions, World } from '../../harness/helpers/world.ts'
-import { collectWarnings, createWorld, trackOutcome } from '../../harness/helpers/world.ts'
+import {
+  collectWarnings,
+  createWorld,
+  type ProcessOptions,
+  trackOutcome,
+  type World,
+} from '../../harness/helpers/world.ts'
 
 const DAILY = { cron: '@daily' }
 const LOSS_WARNING = expect.stringMatching(/^HOLDFAST_LEASE_LOST: the lease on "[ab]"/)

@@ -1,15 +1,16 @@
 /** A confirmed release stays released, although a failover restores an older copy of the server. */
+
 import { describe, expect, test } from 'vitest'
-import { LockTable } from '../../../src/queue/lock-table.ts'
-import { MemoryBackend } from '../../../src/backends/memory/index.ts'
 import { Listeners } from '../../../src/backend-kit/listeners.ts'
+import { MemoryBackend } from '../../../src/backends/memory/index.ts'
 import type { Backend, Command, CommandResult, ReleaseCommand } from '../../../src/contract.ts'
 import { BackendError } from '../../../src/errors/errors.ts'
+import { LockTable } from '../../../src/queue/lock-table.ts'
 import { simulatedTime } from '../../../src/testing/simulated.ts'
 import { connect } from '../../harness/connect.ts'
+import { TIMED_OUT } from '../../harness/helpers/busy-errors.ts'
 import { DAILY } from '../../harness/helpers/jobs.ts'
 import { trackOutcome } from '../../harness/helpers/world.ts'
-import { TIMED_OUT } from '../../harness/helpers/busy-errors.ts'
 
 class RestorableServer extends MemoryBackend {
   protected override table = new LockTable()

@@ -1,7 +1,7 @@
 import { expect, test } from 'vitest'
 import { BackendError } from '../../../src/errors/errors.ts'
-import type { FaultPlan } from '../../harness/proxies/faulty-backend.ts'
 import { trackOutcome, createWorld } from '../../harness/helpers/world.ts'
+import type { FaultPlan } from '../../harness/proxies/faulty-backend.ts'
 
 test('release is idempotent, and sends one command', async () => {
   const { locks, calls, isFree } = createWorld()

@@ -1,4 +1,5 @@
 /** A signal that was read before an event loop stall reports the expiry before any timer fires. */
+
 import { once } from 'node:events'
 import { createServer } from 'node:http'
 import type { AddressInfo } from 'node:net'

@@ -1,10 +1,10 @@
 /** Jitter on the timeouts of a crowded queue keeps an overloaded lock working. */
+
 import { expect, test } from 'vitest'
 import type { LockBusyError } from '../../../src/errors/errors.ts'
 import type { Locks } from '../../../src/locks.ts'
 import { createWorld, trackOutcome } from '../../harness/helpers/world.ts'
-import type { LockCall } from '../../harness/overload.ts'
-import { overload, WAIT_MS } from '../../harness/overload.ts'
+import { type LockCall, overload, WAIT_MS } from '../../harness/overload.ts'
 import { countOutcomes, createSlowServer } from '../slow-server.ts'
 
 /** The rounding error of a sum of simulated times. */

@@ -1,8 +1,9 @@
 /** Once callers keep giving up on a moving queue, waiter slots go to those with enough time left. */
+
 import { describe, expect, onTestFinished, test, vi } from 'vitest'
+import { CallDeadline } from '../../../src/core/request/call-deadline.ts'
 import type { AcquireOptions } from '../../../src/core/request/options.ts'
 import { AdmissionControl } from '../../../src/core/wait/admission-control.ts'
-import { CallDeadline } from '../../../src/core/request/call-deadline.ts'
 import { toInstant } from '../../../src/runtime/instant.ts'
 import { trackOutcome } from '../../harness/helpers/world.ts'
 import { createReplicas, overload, WAIT_MS } from '../../harness/overload.ts'

@@ -2,9 +2,10 @@
  * `LOCK_BUSY` means that the server told this call to wait or, before it answered this call, a
  * concurrent call of the same client for the same lock.
  */
+
 import { expect, test } from 'vitest'
-import type { Locks } from '../../../src/index.ts'
 import { getQueueName } from '../../../src/command.ts'
+import type { Locks } from '../../../src/index.ts'
 import { trackOutcome } from '../../harness/helpers/world.ts'
 import { createSlowServer } from '../slow-server.ts'
 

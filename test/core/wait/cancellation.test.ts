@@ -2,11 +2,10 @@ import { expect, test, vi } from 'vitest'
 import { memoryBackend } from '../../../src/backends/memory/index.ts'
 import { connect } from '../../../src/index.ts'
 import { simulatedTime } from '../../../src/testing/simulated.ts'
-import type { FaultPlan } from '../../harness/proxies/faulty-backend.ts'
-import { createFaultyBackend } from '../../harness/proxies/faulty-backend.ts'
-import { trackOutcome, createWorld } from '../../harness/helpers/world.ts'
-import { interceptCommands } from '../../harness/helpers/commands.ts'
 import { REFUSED, TIMED_OUT } from '../../harness/helpers/busy-errors.ts'
+import { interceptCommands } from '../../harness/helpers/commands.ts'
+import { trackOutcome, createWorld } from '../../harness/helpers/world.ts'
+import { createFaultyBackend, type FaultPlan } from '../../harness/proxies/faulty-backend.ts'
 
 const failFirstAcquire: (fault: ReturnType<FaultPlan>) => FaultPlan =
   (fault) => (op, _, callIndex) =>

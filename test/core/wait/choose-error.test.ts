@@ -1,6 +1,9 @@
 import { expect, test } from 'vitest'
-import type { FailedWait, OutageSummary } from '../../../src/core/wait/choose-error.ts'
-import { chooseError } from '../../../src/core/wait/choose-error.ts'
+import {
+  chooseError,
+  type FailedWait,
+  type OutageSummary,
+} from '../../../src/core/wait/choose-error.ts'
 import { BackendError, UnavailableError, LockBusyError } from '../../../src/errors/errors.ts'
 
 const WITH_WAIT = { name: 'a', ttlMs: 30_000, waitMs: 8000, hasExplicitTimeout: true }

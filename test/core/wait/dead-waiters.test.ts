@@ -1,15 +1,17 @@
 /** What crashed and slow waiters cost the other callers, on simulated time. */
+
 import { expect, test } from 'vitest'
 import type { Locks } from '../../../src/index.ts'
-import type { FaultPlan } from '../../harness/proxies/faulty-backend.ts'
-import type { Process, World } from '../../harness/helpers/world.ts'
+import { TIMED_OUT } from '../../harness/helpers/busy-errors.ts'
 import {
   collectEvents,
-  trackOutcome,
   collectWarnings,
   createWorld,
+  type Process,
+  trackOutcome,
+  type World,
 } from '../../harness/helpers/world.ts'
-import { TIMED_OUT } from '../../harness/helpers/busy-errors.ts'
+import type { FaultPlan } from '../../harness/proxies/faulty-backend.ts'
 
 const MAX_STALL_MS = 2000
 /** Delivers events by a timer of their process, so that they wait while it is paused or dead. */

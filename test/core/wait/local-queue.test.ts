@@ -1,7 +1,9 @@
 /** A client keeps at most 32 waiters per name on the server, and the rest in a local FIFO queue. */
+
 import { getEventListeners } from 'node:events'
 import { expect, test } from 'vitest'
 import { BackendError } from '../../../src/errors/errors.ts'
+import { TIMED_OUT } from '../../harness/helpers/busy-errors.ts'
 import { interceptCommands } from '../../harness/helpers/commands.ts'
 import {
   collectEvents,
@@ -10,7 +12,6 @@ import {
   createWorld,
 } from '../../harness/helpers/world.ts'
 import { createSlowServer, countOutcomes } from '../slow-server.ts'
-import { TIMED_OUT } from '../../harness/helpers/busy-errors.ts'
 
 test('callers are served in call order, with at most 32 waiting on the server', async () => {
   const { time, locks, peer } = createWorld()

@@ -2,11 +2,11 @@ import { describe, expect, test } from 'vitest'
 import { Listeners } from '../../../src/backend-kit/listeners.ts'
 import type { Backend, Command, NewServerEvent } from '../../../src/contract.ts'
 import type { Locks } from '../../../src/locks.ts'
-import type { ProcessOptions } from '../../harness/helpers/world.ts'
 import {
   collectEvents,
   collectWarnings,
   createWorld,
+  type ProcessOptions,
   trackOutcome,
 } from '../../harness/helpers/world.ts'
 

@@ -1,4 +1,5 @@
 /** `maxWaiters` refuses a call at once if too many of its client's calls wait for the name. */
+
 import { describe, expect, test } from 'vitest'
 import { BackendError } from '../../../src/errors/errors.ts'
 import type { Locks } from '../../../src/locks.ts'

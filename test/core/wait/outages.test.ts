@@ -1,12 +1,20 @@
 /** A server that starts late or is temporarily unavailable. `wait` also covers this time. */
+
 import { subscribe, unsubscribe } from 'node:diagnostics_channel'
 import { expect, onTestFinished, test } from 'vitest'
-import type { BackendErrorCode } from '../../../src/errors/errors.ts'
-import { BackendError, UnavailableError } from '../../../src/errors/errors.ts'
+import {
+  BackendError,
+  type BackendErrorCode,
+  UnavailableError,
+} from '../../../src/errors/errors.ts'
 import type { AcquireOptions, Locks } from '../../../src/index.ts'
+import {
+  createWorld,
+  type ProcessOptions,
+  trackOutcome,
+  type World,
+} from '../../harness/helpers/world.ts'
 import type { Fault } from '../../harness/proxies/faulty-backend.ts'
-import type { ProcessOptions, World } from '../../harness/helpers/world.ts'
-import { trackOutcome, createWorld } from '../../harness/helpers/world.ts'
 
 interface FaultyWorld extends World {
   /** The fault of every request of the process. `undefined`: the server works. */

@@ -1,4 +1,5 @@
 /** A grant that has used up most of its TTL is renewed before the caller's work begins. */
+
 import { describe, expect, test } from 'vitest'
 import type { Lease, Locks } from '../../../src/index.ts'
 import { trackOutcome } from '../../harness/helpers/world.ts'

@@ -1,7 +1,7 @@
 import { expect, test } from 'vitest'
 import type { LockRequest } from '../../../src/contract.ts'
-import { bindCommands, interceptCommands } from '../../harness/helpers/commands.ts'
 import { BackendError } from '../../../src/errors/errors.ts'
+import { bindCommands, interceptCommands } from '../../harness/helpers/commands.ts'
 import { trackOutcome, collectWarnings, createWorld } from '../../harness/helpers/world.ts'
 
 test('a waiter that receives a wakeup renews to its full ttl before it gets the lease', async () => {

@@ -1,9 +1,10 @@
 /** A timeout names a DNS lookup that the client is waiting for, and no other. */
+
 import dns from 'node:dns'
 import { afterAll, expect, test, vi } from 'vitest'
+import { createKubernetesStore } from '../../../src/backends/kubernetes/store.ts'
 import { createBackend } from '../../../src/entry-points/store.ts'
 import type { Target } from '../../../src/index.ts'
-import { createKubernetesStore } from '../../../src/backends/kubernetes/store.ts'
 import { connect } from '../../harness/connect.ts'
 import { closeAfterFile } from '../../harness/helpers/cleanup.ts'
 import { TcpProxy } from '../../harness/proxies/tcp-proxy.ts'

@@ -1,13 +1,14 @@
 /** Follows the advice of the etcd backend's messages. */
+
 import { mkdtempSync, rmSync } from 'node:fs'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { test } from 'vitest'
 import { EtcdClient } from '../../../src/backends/etcd/index.ts'
+import { closeAfterFile } from '../../harness/helpers/cleanup.ts'
+import { CliProcess } from '../../harness/helpers/cli.ts'
 import { createCertificates } from '../../harness/servers/certificates.ts'
 import { ETCD_DEFAULTS, Etcd } from '../../harness/servers/etcd.ts'
-import { CliProcess } from '../../harness/helpers/cli.ts'
-import { closeAfterFile } from '../../harness/helpers/cleanup.ts'
 import {
   expectFixed,
   expectLock,

@@ -1,4 +1,5 @@
 /** Follows the advice of the file backend's messages. */
+
 import { execSync, spawnSync } from 'node:child_process'
 import { chmodSync, mkdirSync, rmSync, symlinkSync, writeFileSync } from 'node:fs'
 import { join } from 'node:path'

@@ -1,4 +1,5 @@
 /** Reads the advice of an error or a diagnosis, and checks that locks work once it is followed. */
+
 import { exec } from 'node:child_process'
 import { delimiter, dirname } from 'node:path'
 import { promisify } from 'node:util'

@@ -1,16 +1,17 @@
 /** Follows the advice of the MongoDB backend's messages. */
+
 import { setTimeout as sleep } from 'node:timers/promises'
 import { MongoClient } from 'mongodb'
 import { describe, expect, test } from 'vitest'
 import { connect } from '../../harness/connect.ts'
 import { TcpProxy } from '../../harness/proxies/tcp-proxy.ts'
 import { commandMongodb } from '../../harness/servers/admin.ts'
-import type { ServerSpec } from '../../harness/servers/database.ts'
 import {
   DatabaseServer,
-  MONGODB_MEMBER,
-  SINGLE_MONGODB,
   initiateReplicaSet,
+  MONGODB_MEMBER,
+  type ServerSpec,
+  SINGLE_MONGODB,
   withArgs,
 } from '../../harness/servers/database.ts'
 import { expectFixed, expectLock, extract, readError, readFinding, withLocks } from './helpers.ts'

@@ -1,11 +1,12 @@
 /** Follows the advice of the MySQL backend's messages. */
+
 import { createConnection } from 'mysql2/promise'
 import { afterAll, beforeAll, describe, expect, test } from 'vitest'
+import { closeAfterTest } from '../../harness/helpers/cleanup.ts'
 import { queryMysql } from '../../harness/servers/admin.ts'
 import { DatabaseServer, SECURED_MARIADB, withArgs } from '../../harness/servers/database.ts'
 import { startMariadb } from '../../harness/servers/mariadb.ts'
 import { startMariadbReplication } from '../../harness/servers/replication.ts'
-import { closeAfterTest } from '../../harness/helpers/cleanup.ts'
 import {
   expectFixed,
   expectLock,

@@ -1,12 +1,13 @@
 /** Follows the advice of the PostgreSQL backend's messages. */
+
 import { readFileSync, writeFileSync } from 'node:fs'
 import { describe, expect, test } from 'vitest'
+import { admin, server, serverUrl, urlForPort, useServer } from '../../backends/postgres/helpers.ts'
+import { closeAfterTest } from '../../harness/helpers/cleanup.ts'
+import { CliProcess } from '../../harness/helpers/cli.ts'
 import { queryPostgres } from '../../harness/servers/admin.ts'
 import { DatabaseServer, POSTGRES, pgbouncer } from '../../harness/servers/database.ts'
 import { startPostgresStandby } from '../../harness/servers/replication.ts'
-import { admin, server, serverUrl, urlForPort, useServer } from '../../backends/postgres/helpers.ts'
-import { CliProcess } from '../../harness/helpers/cli.ts'
-import { closeAfterTest } from '../../harness/helpers/cleanup.ts'
 import {
   expectFixed,
   expectLock,

@@ -1,10 +1,11 @@
 /** Follows the advice of timeouts whose cause is not the server in the URL. */
+
 import { Cluster, Redis } from 'ioredis'
 import { Cluster as Cluster5 } from 'ioredis5'
 import { createCluster } from 'redis'
 import { describe, test } from 'vitest'
-import type { RedisLike } from '../../../src/backends/redis/index.ts'
 import type { Address } from '../../../src/backend-kit/url/parse-url.ts'
+import type { RedisLike } from '../../../src/backends/redis/index.ts'
 import { closeAfterFile, closeAfterTest } from '../../harness/helpers/cleanup.ts'
 import { TcpProxy } from '../../harness/proxies/tcp-proxy.ts'
 import { startSingleNodeCluster } from '../../harness/servers/redis-groups.ts'

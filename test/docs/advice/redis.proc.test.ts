@@ -1,9 +1,12 @@
 /** Follows the advice of the Redis backend's messages. */
+
 import { Redis } from 'ioredis'
 import { describe, expect, test } from 'vitest'
 import { redisGuard } from '../../../src/fencing/index.ts'
 import { FakeClock } from '../../harness/clocks/fake-clock.ts'
 import { connect } from '../../harness/connect.ts'
+import { closeAfterFile, closeAfterTest } from '../../harness/helpers/cleanup.ts'
+import { CliProcess } from '../../harness/helpers/cli.ts'
 import { startAlibabaProxy } from '../../harness/proxies/alibaba-proxy.ts'
 import { TcpProxy } from '../../harness/proxies/tcp-proxy.ts'
 import {
@@ -13,8 +16,6 @@ import {
 } from '../../harness/servers/redis-groups.ts'
 import { RedisServer } from '../../harness/servers/redis.ts'
 import { isTwemproxyMissing, startTwemproxy } from '../../harness/servers/twemproxy.ts'
-import { CliProcess } from '../../harness/helpers/cli.ts'
-import { closeAfterFile, closeAfterTest } from '../../harness/helpers/cleanup.ts'
 import {
   expectFixed,
   expectLock,

@@ -1,17 +1,18 @@
 /** Passes the connection strings of other tools, and locks with the URL that the error suggests. */
+
 import { mkdtempSync, rmSync } from 'node:fs'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { afterAll, beforeAll, describe, expect, test } from 'vitest'
+import { admin, server as postgres, useServer } from '../../backends/postgres/helpers.ts'
+import { closeAfterTest } from '../../harness/helpers/cleanup.ts'
+import { CliProcess } from '../../harness/helpers/cli.ts'
 import { queryMysql } from '../../harness/servers/admin.ts'
 import { createCertificates } from '../../harness/servers/certificates.ts'
 import { DatabaseServer, POSTGRES, SECURED_MARIADB } from '../../harness/servers/database.ts'
 import { Etcd } from '../../harness/servers/etcd.ts'
 import { freePort } from '../../harness/servers/free-port.ts'
 import { RedisServer } from '../../harness/servers/redis.ts'
-import { CliProcess } from '../../harness/helpers/cli.ts'
-import { closeAfterTest } from '../../harness/helpers/cleanup.ts'
-import { admin, server as postgres, useServer } from '../../backends/postgres/helpers.ts'
 import { expectLock, extract, readFinding, withLocks } from './helpers.ts'
 
 const PASSWORD = 'Tulip7'

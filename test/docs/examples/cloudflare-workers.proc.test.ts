@@ -1,23 +1,22 @@
 /** Runs the code of docs/cloudflare-workers.md in workerd, with real servers. */
+
 import { once } from 'node:events'
 import { chmodSync, mkdtempSync, readFileSync, rmSync } from 'node:fs'
-import type { ServerResponse } from 'node:http'
-import { createServer } from 'node:http'
+import { createServer, type ServerResponse } from 'node:http'
 import type { AddressInfo } from 'node:net'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { Redis } from 'ioredis'
 import pg from 'pg'
 import { afterAll, beforeAll, describe, expect, test } from 'vitest'
+import { readCodeBlocks, readPage } from '../../../tools/docs/pages.ts'
 import { closeAfterTest } from '../../harness/helpers/cleanup.ts'
 import { PRODUCTION_OPTIONS } from '../../harness/helpers/production-options.ts'
 import { createCertificates } from '../../harness/servers/certificates.ts'
 import { DatabaseServer, POSTGRES, pgbouncer } from '../../harness/servers/database.ts'
 import { freePort } from '../../harness/servers/free-port.ts'
 import { RedisServer } from '../../harness/servers/redis.ts'
-import type { WranglerConfig } from '../../harness/servers/workerd.ts'
-import { Workerd } from '../../harness/servers/workerd.ts'
-import { readCodeBlocks, readPage } from '../../../tools/docs/pages.ts'
+import { Workerd, type WranglerConfig } from '../../harness/servers/workerd.ts'
 
 const PAGE = 'docs/cloudflare-workers.md'
 const readBlocks = (language: string): string[] =>

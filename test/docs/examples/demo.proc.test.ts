@@ -1,4 +1,5 @@
 /** `npm run demo`. Its runs mostly wait, so they are concurrent. */
+
 import { spawn } from 'node:child_process'
 import { once } from 'node:events'
 import { mkdtempSync, readdirSync, rmSync } from 'node:fs'
@@ -8,9 +9,9 @@ import { join } from 'node:path'
 import { pathToFileURL } from 'node:url'
 import { type TestContext, expect, test } from 'vitest'
 import { connect } from '../../harness/connect.ts'
+import { Program } from '../../harness/helpers/host.ts'
 import { Etcd } from '../../harness/servers/etcd.ts'
 import { RedisServer } from '../../harness/servers/redis.ts'
-import { Program } from '../../harness/helpers/host.ts'
 
 /** Starts the demo in its own process group, as a shell does. */
 function startDemo(

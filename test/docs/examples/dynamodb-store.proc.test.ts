@@ -4,28 +4,36 @@
  * With `HOLDFAST_DYNAMODB_TABLE`, it runs on that table of AWS instead, with the SDK's usual region
  * and credentials. Every lock name is unique, and the table's TTL deletes the items.
  */
+
 import { randomUUID } from 'node:crypto'
 import { once } from 'node:events'
 import { createServer } from 'node:http'
 import type { AddressInfo } from 'node:net'
 import { devNull } from 'node:os'
 import { setTimeout as sleep } from 'node:timers/promises'
-import type { DynamoDBClientConfig } from '@aws-sdk/client-dynamodb'
-import { CreateTableCommand, DynamoDBClient, GetItemCommand } from '@aws-sdk/client-dynamodb'
-import type { Locks, Store, WriteRequest } from 'holdfast/store'
-import { connect, createBackend } from 'holdfast/store'
+import {
+  CreateTableCommand,
+  DynamoDBClient,
+  type DynamoDBClientConfig,
+  GetItemCommand,
+} from '@aws-sdk/client-dynamodb'
+import { connect, createBackend, type Locks, type Store, type WriteRequest } from 'holdfast/store'
 import { afterAll, beforeAll, describe, expect, onTestFinished, test, vi } from 'vitest'
 import { createDynamoStore } from '../../../examples/dynamodb-store.ts'
-import { expectToSurviveSlowServer } from '../../harness/helpers/slow-server.ts'
-import { TcpProxy } from '../../harness/proxies/tcp-proxy.ts'
-import type { Dynalite } from '../../harness/servers/dynalite.ts'
-import { LOCK_TABLE, isDynaliteMissing, startDynalite } from '../../harness/servers/dynalite.ts'
 import { readPage } from '../../../tools/docs/pages.ts'
+import { closeAfterTest } from '../../harness/helpers/cleanup.ts'
 import {
   createRealTimeFixture,
   describeConformance,
 } from '../../harness/helpers/conformance/suite.ts'
-import { closeAfterTest } from '../../harness/helpers/cleanup.ts'
+import { expectToSurviveSlowServer } from '../../harness/helpers/slow-server.ts'
+import { TcpProxy } from '../../harness/proxies/tcp-proxy.ts'
+import {
+  type Dynalite,
+  isDynaliteMissing,
+  LOCK_TABLE,
+  startDynalite,
+} from '../../harness/servers/dynalite.ts'
 
 const DAY_MS = 86_400_000
 const awsTable = process.env['HOLDFAST_DYNAMODB_TABLE'] ?? ''

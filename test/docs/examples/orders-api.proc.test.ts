@@ -1,14 +1,15 @@
 /** Runs three replicas of examples/orders-api under load, and pauses, kills and terminates them. */
+
 import { spawn } from 'node:child_process'
 import { Pool } from 'pg'
 import { expect, onTestFinished, test } from 'vitest'
 import { connect } from '../../../src/index.ts'
+import { closeAfterTest } from '../../harness/helpers/cleanup.ts'
+import { Program } from '../../harness/helpers/host.ts'
 import { until } from '../../harness/helpers/until.ts'
 import { DatabaseServer, POSTGRES } from '../../harness/servers/database.ts'
-import { closeAfterTest } from '../../harness/helpers/cleanup.ts'
 import { freePort } from '../../harness/servers/free-port.ts'
 import { RedisServer } from '../../harness/servers/redis.ts'
-import { Program } from '../../harness/helpers/host.ts'
 import { type Reply, send } from '../recipes/helpers/load.ts'
 import { makeReportDue } from '../recipes/helpers/nightly-job.ts'
 

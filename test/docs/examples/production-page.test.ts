@@ -1,4 +1,5 @@
 /** Keeps docs/example-service.md and its example consistent. */
+
 import { globSync } from 'node:fs'
 import { expect, test } from 'vitest'
 import { pages, readPage } from '../../../tools/docs/pages.ts'

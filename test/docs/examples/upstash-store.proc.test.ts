@@ -1,24 +1,22 @@
 /** examples/upstash-store.ts, with the built package, Upstash's client and a real Redis. */
+
 import { randomUUID } from 'node:crypto'
 import { inspect } from 'node:util'
-import type { RedisConfigNodejs } from '@upstash/redis'
-import { Redis } from '@upstash/redis'
+import { Redis, type RedisConfigNodejs } from '@upstash/redis'
 import * as main from 'holdfast'
-import type { Store, WriteRequest } from 'holdfast/store'
-import { connect } from 'holdfast/store'
+import { connect, type Store, type WriteRequest } from 'holdfast/store'
 import { afterAll, beforeAll, expect, test } from 'vitest'
 import { createUpstashStore } from '../../../examples/upstash-store.ts'
 import { createStoreBackend } from '../../../src/store/index.ts'
+import { closeAfterTest } from '../../harness/helpers/cleanup.ts'
+import { createServerClock } from '../../harness/helpers/conformance/skip-time.ts'
 import {
   createRealTimeFixture,
   describeConformance,
 } from '../../harness/helpers/conformance/suite.ts'
-import { closeAfterTest } from '../../harness/helpers/cleanup.ts'
 import { expectToSurviveSlowServer } from '../../harness/helpers/slow-server.ts'
-import type { UpstashProxy } from '../../harness/proxies/upstash-proxy.ts'
-import { startUpstashProxy } from '../../harness/proxies/upstash-proxy.ts'
+import { startUpstashProxy, type UpstashProxy } from '../../harness/proxies/upstash-proxy.ts'
 import { RedisServer } from '../../harness/servers/redis.ts'
-import { createServerClock } from '../../harness/helpers/conformance/skip-time.ts'
 
 type Config = Partial<RedisConfigNodejs>
 

@@ -1,11 +1,11 @@
 /** The coding agent of `examples/`, on one laptop: ten copies in three checkouts. */
+
 import { once } from 'node:events'
 import { mkdirSync, readFileSync } from 'node:fs'
 import { createServer } from 'node:http'
 import type { AddressInfo } from 'node:net'
 import { expect, onTestFinished, test } from 'vitest'
-import type { Program } from '../../harness/helpers/host.ts'
-import { Host } from '../../harness/helpers/host.ts'
+import { Host, type Program } from '../../harness/helpers/host.ts'
 
 const COPY_COUNT = 10
 const TURN_COUNT = 10

@@ -1,4 +1,5 @@
 /** Runs both halves of the examples in docs/common-mistakes.md, on simulated time. */
+
 import { expect, test } from 'vitest'
 import { connect } from '../../../src/index.ts'
 import { memoryBackend, simulatedTime } from '../../../src/testing/index.ts'

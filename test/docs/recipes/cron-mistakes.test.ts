@@ -1,4 +1,5 @@
 /** Checks the expressions in "Common mistakes" of docs/job-schedules.md. */
+
 import { expect, test } from 'vitest'
 import { createCalendar } from '../../../src/jobs/cron.ts'
 import { readPage } from '../../../tools/docs/pages.ts'

@@ -1,4 +1,5 @@
 /** Runs the example "Every two weeks" of docs/job-schedules.md on fake timers. */
+
 import { expect, onTestFinished, test, vi } from 'vitest'
 import { connect } from '../../../src/index.ts'
 import { findExample } from './helpers/locked-call.ts'

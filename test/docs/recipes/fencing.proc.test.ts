@@ -1,4 +1,5 @@
 /** Runs the guide's fenced handler and its checkout, and takes their locks away. */
+
 import { readFileSync } from 'node:fs'
 import { DatabaseSync } from 'node:sqlite'
 import { Redis } from 'ioredis'
@@ -6,14 +7,14 @@ import { Pool } from 'pg'
 import { afterAll, beforeAll, describe, expect, test } from 'vitest'
 import { postgresGuard, redisGuard, sqlGuard } from '../../../src/fencing/index.ts'
 import { type Lease, type Locks, connect } from '../../../src/index.ts'
-import { until } from '../../harness/helpers/until.ts'
-import { closeAfterTest } from '../../harness/helpers/cleanup.ts'
 import { RECIPE_SERVER, readCodeBlocks } from '../../../tools/docs/pages.ts'
+import { closeAfterTest } from '../../harness/helpers/cleanup.ts'
+import { Host, type Program } from '../../harness/helpers/host.ts'
+import { until } from '../../harness/helpers/until.ts'
 import { DatabaseServer, POSTGRES } from '../../harness/servers/database.ts'
 import { Etcd } from '../../harness/servers/etcd.ts'
 import { freePort } from '../../harness/servers/free-port.ts'
 import { RedisServer } from '../../harness/servers/redis.ts'
-import { Host, type Program } from '../../harness/helpers/host.ts'
 
 /** Defines `stall`, which stands in for a slow call. It returns on SIGUSR2. */
 const STALL = `

@@ -1,10 +1,17 @@
 /** Runs the handlers of the frameworks guide with the production guide's client, under load and faults. */
+
 import { once } from 'node:events'
 import type { Server } from 'node:http'
 import type { AddressInfo } from 'node:net'
 import { ReadableStream } from 'node:stream/web'
-import type { NestInterceptor } from '@nestjs/common'
-import { Controller, HttpException, Module, Param, Post } from '@nestjs/common'
+import {
+  Controller,
+  HttpException,
+  Module,
+  type NestInterceptor,
+  Param,
+  Post,
+} from '@nestjs/common'
 import { BaseExceptionFilter, NestFactory } from '@nestjs/core'
 import express from 'express'
 import Fastify from 'fastify'
@@ -15,8 +22,12 @@ import { RECIPE_SERVER } from '../../../tools/docs/pages.ts'
 import { closeAfterTest } from '../../harness/helpers/cleanup.ts'
 import { RedisServer } from '../../harness/servers/redis.ts'
 import { send } from './helpers/load.ts'
-import type { Call } from './helpers/locked-call.ts'
-import { connectForProduction, findExample, testLockedCall } from './helpers/locked-call.ts'
+import {
+  type Call,
+  connectForProduction,
+  findExample,
+  testLockedCall,
+} from './helpers/locked-call.ts'
 import { runModule } from './helpers/run-module.ts'
 
 /** Runs an example up to its `listen` call, and returns the variable with the given name. */

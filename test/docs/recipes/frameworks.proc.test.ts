@@ -2,19 +2,19 @@
  * Runs the program for each framework in three processes that share a server, with the real
  * packages and the code of the page.
  */
+
 import { mkdtempSync, rmSync, writeFileSync } from 'node:fs'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { expect, onTestFinished, test } from 'vitest'
 import { connect } from '../../../src/index.ts'
-import { until } from '../../harness/helpers/until.ts'
 import { RECIPE_SERVER, readCodeBlocks } from '../../../tools/docs/pages.ts'
 import { closeAfterTest } from '../../harness/helpers/cleanup.ts'
+import { createThreeHosts, Host, type Program } from '../../harness/helpers/host.ts'
 import { PRODUCTION_OPTIONS } from '../../harness/helpers/production-options.ts'
+import { until } from '../../harness/helpers/until.ts'
 import { freePort } from '../../harness/servers/free-port.ts'
 import { RedisServer } from '../../harness/servers/redis.ts'
-import type { Program } from '../../harness/helpers/host.ts'
-import { Host, createThreeHosts } from '../../harness/helpers/host.ts'
 import { adaptNightlyJob, makeReportDue } from './helpers/nightly-job.ts'
 
 const blocks = readCodeBlocks('docs/frameworks.md').filter(({ isMultiHost }) => isMultiHost)

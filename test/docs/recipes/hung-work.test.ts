@@ -1,7 +1,7 @@
 /** Runs examples with their own options on simulated time. Their work hangs, and ignores its signal. */
+
 import { expect, test, vi } from 'vitest'
-import type { ConnectOptions } from '../../../src/index.ts'
-import { connect, httpStatus, LeaseLostError } from '../../../src/index.ts'
+import { connect, type ConnectOptions, httpStatus, LeaseLostError } from '../../../src/index.ts'
 import { memoryBackend, simulatedTime } from '../../../src/testing/index.ts'
 import { findExample } from './helpers/locked-call.ts'
 import { getOutcome, readRecipe, startReplica } from './helpers/replica.ts'

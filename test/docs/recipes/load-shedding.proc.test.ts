@@ -1,11 +1,12 @@
 /** Runs the program of docs/recipes/load-shedding.md in two processes, on a real Redis. */
+
 import { afterAll, expect, test } from 'vitest'
 import { connect } from '../../../src/index.ts'
 import { RECIPE_SERVER, readCodeBlocks } from '../../../tools/docs/pages.ts'
+import { Host } from '../../harness/helpers/host.ts'
 import { until } from '../../harness/helpers/until.ts'
 import { freePort } from '../../harness/servers/free-port.ts'
 import { RedisServer } from '../../harness/servers/redis.ts'
-import { Host } from '../../harness/helpers/host.ts'
 
 const server = await RedisServer.start()
 const locks = connect(server.url, { ttl: '5m' })

@@ -1,11 +1,12 @@
 /** Runs the examples of docs/migrating-from-cron.md as two replicas, on fake timers. */
+
 import { readFileSync } from 'node:fs'
 import { join } from 'node:path'
 import { Injectable } from '@nestjs/common'
 import { NestFactory } from '@nestjs/core'
 import { afterEach, expect, test, vi } from 'vitest'
-import { memoryBackend } from '../../../src/testing/index.ts'
 import { Locks, connect } from '../../../src/index.ts'
+import { memoryBackend } from '../../../src/testing/index.ts'
 import { readCodeBlocks, readPage } from '../../../tools/docs/pages.ts'
 import { Host } from '../../harness/helpers/host.ts'
 import { findExample } from './helpers/locked-call.ts'

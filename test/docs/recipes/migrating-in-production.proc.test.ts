@@ -1,16 +1,21 @@
 /** Runs the examples of the migration guide with the production guide's client, under load and faults. */
+
 import { once } from 'node:events'
 import { lstatSync, mkdirSync, realpathSync, symlinkSync, writeFileSync } from 'node:fs'
 import { basename, dirname, join, relative } from 'node:path'
 import { setTimeout as sleep } from 'node:timers/promises'
 import { beforeEach, describe, expect, test } from 'vitest'
 import { connect as connectTo } from '../../../src/index.ts'
-import { until } from '../../harness/helpers/until.ts'
 import { closeAfterTest } from '../../harness/helpers/cleanup.ts'
-import { RedisServer } from '../../harness/servers/redis.ts'
 import { Host } from '../../harness/helpers/host.ts'
-import { connectForProduction, findExample } from './helpers/locked-call.ts'
-import { loseLease, testLockedCall } from './helpers/locked-call.ts'
+import { until } from '../../harness/helpers/until.ts'
+import { RedisServer } from '../../harness/servers/redis.ts'
+import {
+  connectForProduction,
+  findExample,
+  loseLease,
+  testLockedCall,
+} from './helpers/locked-call.ts'
 import { runModule } from './helpers/run-module.ts'
 
 const find = (text: string): string => findExample('docs/migrating.md', text)

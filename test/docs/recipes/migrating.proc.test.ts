@@ -2,6 +2,7 @@
  * Runs the versions of the migration guide side by side, and shares one lock between holdfast and
  * the real redlock and redis-semaphore. Each version and each library has its own process.
  */
+
 import { randomUUID } from 'node:crypto'
 import { once } from 'node:events'
 import { mkdirSync, mkdtempSync, rmSync, symlinkSync, writeFileSync } from 'node:fs'
@@ -10,16 +11,15 @@ import { join, resolve } from 'node:path'
 import { pathToFileURL } from 'node:url'
 import { Redis } from 'ioredis'
 import pg from 'pg'
-import type { TestContext } from 'vitest'
-import { afterAll, describe, expect, test } from 'vitest'
+import { afterAll, describe, expect, test, type TestContext } from 'vitest'
+import { connect } from '../../../src/index.ts'
+import { readCodeBlocks, readSection } from '../../../tools/docs/pages.ts'
+import { closeAfterTest } from '../../harness/helpers/cleanup.ts'
+import { Host } from '../../harness/helpers/host.ts'
+import { until } from '../../harness/helpers/until.ts'
 import { WorkerProcess } from '../../harness/processes/worker-process.ts'
 import { DatabaseServer, POSTGRES } from '../../harness/servers/database.ts'
 import { RedisServer } from '../../harness/servers/redis.ts'
-import { connect } from '../../../src/index.ts'
-import { readCodeBlocks, readSection } from '../../../tools/docs/pages.ts'
-import { until } from '../../harness/helpers/until.ts'
-import { closeAfterTest } from '../../harness/helpers/cleanup.ts'
-import { Host } from '../../harness/helpers/host.ts'
 import { runModule } from './helpers/run-module.ts'
 
 const PAGE = 'docs/migrating.md'

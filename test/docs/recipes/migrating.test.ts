@@ -2,6 +2,7 @@
  * Runs each row and example of the migration guide that converts a lock's duration, on simulated
  * time. The converted lock must exclude a rival for as long as the old one could.
  */
+
 import { describe, expect, test } from 'vitest'
 import { connect } from '../../../src/index.ts'
 import { memoryBackend, simulatedTime } from '../../../src/testing/index.ts'

@@ -2,17 +2,16 @@
  * Runs the recipes for one machine as in the documents, in several processes that are killed in the
  * middle.
  */
+
 import { once } from 'node:events'
 import { mkdirSync } from 'node:fs'
-import type { ServerResponse } from 'node:http'
-import { createServer } from 'node:http'
+import { createServer, type ServerResponse } from 'node:http'
 import type { AddressInfo } from 'node:net'
 import { expect, onTestFinished, test } from 'vitest'
-import { until } from '../../harness/helpers/until.ts'
 import { RECIPE_PAGES, readCodeBlocks } from '../../../tools/docs/pages.ts'
+import { Host, type Program } from '../../harness/helpers/host.ts'
 import { RUN_MULTIPLIER } from '../../harness/helpers/settings.ts'
-import type { Program } from '../../harness/helpers/host.ts'
-import { Host } from '../../harness/helpers/host.ts'
+import { until } from '../../harness/helpers/until.ts'
 
 const blocks = RECIPE_PAGES.flatMap(readCodeBlocks).filter(
   ({ isMultiHost, language }) => !isMultiHost && ['js', 'sh'].includes(language),

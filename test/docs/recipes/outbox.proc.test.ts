@@ -1,11 +1,11 @@
 /** Runs the outbox recipe on two replicas, with the locks and the table on one PostgreSQL server. */
+
 import { Pool } from 'pg'
 import { describe, expect, test } from 'vitest'
 import { connect } from '../../../src/index.ts'
 import { readCodeBlocks, readPage } from '../../../tools/docs/pages.ts'
 import { closeAfterTest } from '../../harness/helpers/cleanup.ts'
-import type { Program } from '../../harness/helpers/host.ts'
-import { Host } from '../../harness/helpers/host.ts'
+import { Host, type Program } from '../../harness/helpers/host.ts'
 import { until } from '../../harness/helpers/until.ts'
 import { DatabaseServer, POSTGRES } from '../../harness/servers/database.ts'
 

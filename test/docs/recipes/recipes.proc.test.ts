@@ -2,29 +2,38 @@
  * Runs the recipes for several machines as in the documents, with the address of a real server.
  * Each host has a store of its own, so a recipe that names no server fails here.
  */
+
 import { readFileSync } from 'node:fs'
 import { request } from 'node:http'
 import { join } from 'node:path'
 import { parseEnv } from 'node:util'
-import { afterAll, beforeEach, describe, expect, onTestFinished, test, vi } from 'vitest'
 import { Queue } from 'bullmq'
 import { Redis } from 'ioredis'
+import { afterAll, beforeEach, describe, expect, onTestFinished, test, vi } from 'vitest'
 import { COMMANDS } from '../../../src/cli/commands/index.ts'
 import { redisGuard } from '../../../src/fencing/index.ts'
 import { connect } from '../../../src/index.ts'
-import type { SimulatedTime } from '../../../src/testing/index.ts'
-import { memoryBackend, simulatedTime } from '../../../src/testing/index.ts'
-import type { CodeBlock } from '../../../tools/docs/pages.ts'
-import { RECIPE_SERVER, readCodeBlocks, pages, readPage } from '../../../tools/docs/pages.ts'
+import { memoryBackend, type SimulatedTime, simulatedTime } from '../../../src/testing/index.ts'
+import {
+  type CodeBlock,
+  pages,
+  readCodeBlocks,
+  readPage,
+  RECIPE_SERVER,
+} from '../../../tools/docs/pages.ts'
+import { closeAfterTest } from '../../harness/helpers/cleanup.ts'
+import {
+  createThreeHosts,
+  type ExitResult,
+  Host,
+  type Program,
+} from '../../harness/helpers/host.ts'
+import { NOON_TIME_ZONE } from '../../harness/helpers/jobs.ts'
 import { until } from '../../harness/helpers/until.ts'
 import { REDIS_CLI } from '../../harness/servers/binaries.ts'
 import { freePort } from '../../harness/servers/free-port.ts'
 import { RedisServer } from '../../harness/servers/redis.ts'
-import type { ExitResult, Program } from '../../harness/helpers/host.ts'
-import { Host, createThreeHosts } from '../../harness/helpers/host.ts'
 import { runModule } from './helpers/run-module.ts'
-import { closeAfterTest } from '../../harness/helpers/cleanup.ts'
-import { NOON_TIME_ZONE } from '../../harness/helpers/jobs.ts'
 
 const server = await RedisServer.start()
 const database = new Redis(server.port)

@@ -1,4 +1,5 @@
 /** Runs the example "Rolling reboots" of docs/semaphores.md on simulated time. */
+
 import { expect, test } from 'vitest'
 import { createWorld } from '../../harness/helpers/world.ts'
 import { findExample } from './helpers/locked-call.ts'

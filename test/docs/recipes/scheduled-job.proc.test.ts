@@ -2,23 +2,22 @@
  * Three replicas run the recipe for a nightly job, as it is on the page. In each bad night, the
  * report is made, and made once.
  */
+
 import { existsSync, mkdtempSync, readFileSync, rmSync, writeFileSync } from 'node:fs'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { setTimeout as sleep } from 'node:timers/promises'
 import { afterAll, beforeAll, describe, expect, onTestFinished, test } from 'vitest'
-import type { Locks } from '../../../src/index.ts'
-import { connect } from '../../../src/index.ts'
-import { TcpProxy } from '../../harness/proxies/tcp-proxy.ts'
-import { until } from '../../harness/helpers/until.ts'
+import { connect, type Locks } from '../../../src/index.ts'
 import { RECIPE_SERVER, readCodeBlocks } from '../../../tools/docs/pages.ts'
 import { FakeClock } from '../../harness/clocks/fake-clock.ts'
-import { DatabaseServer, POSTGRES } from '../../harness/servers/database.ts'
 import { closeAfterTest } from '../../harness/helpers/cleanup.ts'
+import { createThreeHosts, Host, type Program } from '../../harness/helpers/host.ts'
+import { until } from '../../harness/helpers/until.ts'
+import { TcpProxy } from '../../harness/proxies/tcp-proxy.ts'
+import { DatabaseServer, POSTGRES } from '../../harness/servers/database.ts'
 import { freePort } from '../../harness/servers/free-port.ts'
 import { RedisServer } from '../../harness/servers/redis.ts'
-import type { Program } from '../../harness/helpers/host.ts'
-import { Host, createThreeHosts } from '../../harness/helpers/host.ts'
 import { NIGHTLY, adaptNightlyJob, makeReportDue } from './helpers/nightly-job.ts'
 
 const RECIPE = readCodeBlocks('docs/recipes/nightly-job.md')[0]!

@@ -1,12 +1,11 @@
 /** Runs the program of docs/sharding.md on simulated time. recipes.proc.test.ts runs it on Redis. */
+
 import assert from 'node:assert/strict'
 import { EventEmitter, once } from 'node:events'
 import { compileFunction } from 'node:vm'
 import { afterEach, expect, test } from 'vitest'
-import type { ConnectOptions } from '../../../src/index.ts'
-import { connect } from '../../../src/index.ts'
-import type { Backend } from '../../../src/testing/index.ts'
-import { memoryBackend, simulatedTime } from '../../../src/testing/index.ts'
+import { connect, type ConnectOptions } from '../../../src/index.ts'
+import { type Backend, memoryBackend, simulatedTime } from '../../../src/testing/index.ts'
 import { readCodeBlocks } from '../../../tools/docs/pages.ts'
 
 const SHARD_COUNT = 12

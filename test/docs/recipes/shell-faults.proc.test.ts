@@ -1,10 +1,11 @@
 /** Runs the recipes for the CLI with a command that fails, or whose lease is lost halfway. */
+
 import { Redis } from 'ioredis'
 import { beforeEach, describe, expect, test } from 'vitest'
 import { connect } from '../../../src/index.ts'
 import { closeAfterFile } from '../../harness/helpers/cleanup.ts'
-import { RedisServer } from '../../harness/servers/redis.ts'
 import { Host } from '../../harness/helpers/host.ts'
+import { RedisServer } from '../../harness/servers/redis.ts'
 import { readRecipe, revoke } from './helpers/replica.ts'
 
 const server = closeAfterFile(await RedisServer.start())

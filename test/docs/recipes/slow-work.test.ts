@@ -2,10 +2,10 @@
  * Runs the recipes on simulated time, with the client of docs/production.md in place of their own.
  * Their work outlasts that client's `wait` and `maxHold`, throws, or loses its lease.
  */
+
 import { DatabaseSync } from 'node:sqlite'
 import { describe, expect, test, vi } from 'vitest'
-import type { ConnectOptions } from '../../../src/index.ts'
-import { connect, httpStatus, LeaseLostError } from '../../../src/index.ts'
+import { connect, type ConnectOptions, httpStatus, LeaseLostError } from '../../../src/index.ts'
 import { memoryBackend, simulatedTime } from '../../../src/testing/index.ts'
 import { closeAfterTest } from '../../harness/helpers/cleanup.ts'
 import { PRODUCTION_OPTIONS } from '../../harness/helpers/production-options.ts'

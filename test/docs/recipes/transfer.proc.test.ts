@@ -1,13 +1,13 @@
 /** Runs the transfer recipe on three replicas, one of which is paused beyond its lease. */
+
 import { Redis } from 'ioredis'
 import { Pool } from 'pg'
 import { describe, expect, test } from 'vitest'
 import { RECIPE_SERVER, readCodeBlocks } from '../../../tools/docs/pages.ts'
 import { closeAfterTest } from '../../harness/helpers/cleanup.ts'
+import { Host, type Program } from '../../harness/helpers/host.ts'
 import { DatabaseServer, POSTGRES } from '../../harness/servers/database.ts'
 import { RedisServer } from '../../harness/servers/redis.ts'
-import type { Program } from '../../harness/helpers/host.ts'
-import { Host } from '../../harness/helpers/host.ts'
 
 const [TRANSFER, ON_POSTGRES, ON_REDIS] = readCodeBlocks(
   'docs/recipes/transfer-between-accounts.md',

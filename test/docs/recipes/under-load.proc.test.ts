@@ -2,10 +2,10 @@
  * Runs the recipes on Redis and on local files, with the client of docs/production.md. Two replicas
  * get 500 concurrent calls, on one name or on many, and their work throws or loses its lease.
  */
+
 import { once } from 'node:events'
 import { existsSync, readFileSync, renameSync, writeFileSync, mkdirSync } from 'node:fs'
-import type { RequestListener } from 'node:http'
-import { createServer } from 'node:http'
+import { createServer, type RequestListener } from 'node:http'
 import type { AddressInfo } from 'node:net'
 import { join } from 'node:path'
 import { setImmediate as nextTurn } from 'node:timers/promises'
@@ -19,9 +19,9 @@ import { redisGuard } from '../../../src/fencing/index.ts'
 import { connect, httpStatus, LeaseLostError } from '../../../src/index.ts'
 import { RECIPE_SERVER } from '../../../tools/docs/pages.ts'
 import { closeAfterFile, closeAfterTest } from '../../harness/helpers/cleanup.ts'
+import { Host } from '../../harness/helpers/host.ts'
 import { PRODUCTION_OPTIONS } from '../../harness/helpers/production-options.ts'
 import { RedisServer } from '../../harness/servers/redis.ts'
-import { Host } from '../../harness/helpers/host.ts'
 import {
   CALLER_COUNT,
   callConcurrently,

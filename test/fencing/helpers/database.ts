@@ -1,9 +1,10 @@
 /** A database for the tests of guarded transactions. */
+
 import type { RowDataPacket } from 'mysql2/promise'
 import pg from 'pg'
 import { afterAll, beforeAll, beforeEach } from 'vitest'
-import { DatabaseServer, POSTGRES, SECURED_MARIADB } from '../../harness/servers/database.ts'
 import { sqlGuard } from '../../../src/fencing/index.ts'
+import { DatabaseServer, POSTGRES, SECURED_MARIADB } from '../../harness/servers/database.ts'
 import type { Dialect } from './clients.ts'
 
 export interface Admin {

@@ -4,14 +4,14 @@
  * Accesses are recorded in the order in which the store applied them, and the fenced-register
  * checker verifies that history.
  */
+
 import { setTimeout as sleep } from 'node:timers/promises'
 import * as fc from 'fast-check'
 import { expect, test } from 'vitest'
 import type { Holder } from '../../../src/fencing/index.ts'
 import type { MultiLease } from '../../../src/index.ts'
 import { fencedRegister } from '../../harness/history/checkers/fenced-register.ts'
-import type { Access } from '../../harness/history/history.ts'
-import { buildHistory } from '../../harness/history/history.ts'
+import { type Access, buildHistory } from '../../harness/history/history.ts'
 
 /** The result of an accepted access, and its position in the order of all accesses. */
 export interface AccessResult {

@@ -1,4 +1,5 @@
 /** Generates Prisma clients for the tables of the tests. */
+
 import { execFile } from 'node:child_process'
 import { existsSync, mkdtempSync, rmSync, writeFileSync } from 'node:fs'
 import { join, resolve } from 'node:path'

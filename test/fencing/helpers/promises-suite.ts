@@ -2,19 +2,17 @@
  * The promises of `guard.transaction`, which every client must keep. Most pools have one connection,
  * so a leak or a second checkout hangs the test. An `error` event without a listener fails the run.
  */
+
 import { AsyncLocalStorage } from 'node:async_hooks'
 import { setTimeout as sleep } from 'node:timers/promises'
 import { beforeEach, describe, expect, onTestFinished, test, vi } from 'vitest'
-import { TcpProxy } from '../../harness/proxies/tcp-proxy.ts'
-import type { Holder } from '../../../src/fencing/index.ts'
-import { sqlGuard } from '../../../src/fencing/index.ts'
-import { getSqlState } from '../../../src/fencing/transaction/sql-state.ts'
-import type { Lease, Locks } from '../../../src/index.ts'
-import { HoldfastError, connect } from '../../../src/index.ts'
 import { getErrorCode } from '../../../src/errors/error-info.ts'
+import { type Holder, sqlGuard } from '../../../src/fencing/index.ts'
+import { getSqlState } from '../../../src/fencing/transaction/sql-state.ts'
+import { connect, HoldfastError, type Lease, type Locks } from '../../../src/index.ts'
 import { closeAfterTest } from '../../harness/helpers/cleanup.ts'
-import type { Execute, OpenOptions } from './clients.ts'
-import { CLIENTS } from './clients.ts'
+import { TcpProxy } from '../../harness/proxies/tcp-proxy.ts'
+import { CLIENTS, type Execute, type OpenOptions } from './clients.ts'
 import type { TestDatabase } from './database.ts'
 
 const GRACE_MS = 10

@@ -1,7 +1,12 @@
 /** Tests the statements of docs/fencing-operations.md that prune the table of fencing tokens. */
+
 import { expect, test } from 'vitest'
-import type { SqlDialect, SqlQuery, SqlRows } from '../../../src/fencing/index.ts'
-import { sqlGuard } from '../../../src/fencing/index.ts'
+import {
+  type SqlDialect,
+  sqlGuard,
+  type SqlQuery,
+  type SqlRows,
+} from '../../../src/fencing/index.ts'
 import { readSection } from '../../../tools/docs/pages.ts'
 
 export function readPruneStatement(dialect: SqlDialect): string {

@@ -1,12 +1,11 @@
 /** The tests of `redisGuard` that every Redis client must pass. */
+
 import { beforeAll, expect, test } from 'vitest'
 import type { RedisLike } from '../../../src/backends/redis/index.ts'
-import type { Holder, RedisGuard } from '../../../src/fencing/index.ts'
-import { redisGuard } from '../../../src/fencing/index.ts'
+import { type Holder, type RedisGuard, redisGuard } from '../../../src/fencing/index.ts'
 import { connect } from '../../../src/index.ts'
 import { closeAfterTest } from '../../harness/helpers/cleanup.ts'
-import type { Register, AccessResult } from './guard-suite.ts'
-import { testGuard, testSeveralNames } from './guard-suite.ts'
+import { type AccessResult, type Register, testGuard, testSeveralNames } from './guard-suite.ts'
 
 export function testRedisClient(title: string, open: () => Promise<RedisLike>): void {
   // Some clients share a server, so each has names of its own.

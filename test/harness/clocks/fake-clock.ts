@@ -5,6 +5,7 @@
  * An `LD_PRELOAD` library (clock.c) intercepts the clock calls and reads its settings from a shared
  * file. Requires Linux and a C compiler.
  */
+
 import { spawnSync } from 'node:child_process'
 import { existsSync, mkdtempSync, rmSync, writeFileSync } from 'node:fs'
 import { tmpdir } from 'node:os'

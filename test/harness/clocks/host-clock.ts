@@ -1,4 +1,5 @@
 /** The clock of multi-process histories: the host's monotonic clock, which all processes share. */
+
 import { realRuntime } from '../../../src/runtime/runtime.ts'
 import type { Event } from '../history/history.ts'
 

@@ -1,4 +1,5 @@
 /** The definition of a feature, for the budgets and for the benchmark. */
+
 import type { ServerKind } from './servers.ts'
 import type { Stage } from './stage.ts'
 import type { Testbed } from './testbed.ts'

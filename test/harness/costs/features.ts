@@ -2,6 +2,7 @@
  * Each feature, through each interface that users call. `npm run bench -- features` measures them,
  * and test/costs/features.proc.test.ts has their budgets.
  */
+
 import { equal, match, ok } from 'node:assert/strict'
 import type { Lease } from '../../../src/index.ts'
 import { until } from '../clocks/host-clock.ts'

@@ -1,10 +1,10 @@
 /** What the features find on the server, and the set-ups that several of them share. */
+
 import { equal, ok } from 'node:assert/strict'
 import { randomUUID } from 'node:crypto'
 import { setTimeout as sleep } from 'node:timers/promises'
 import { Redis } from 'ioredis'
-import type { Pool as MysqlPool } from 'mysql2/promise'
-import { createPool } from 'mysql2/promise'
+import { createPool, type Pool as MysqlPool } from 'mysql2/promise'
 import { Pool } from 'pg'
 import { MAX_CAPACITY } from '../../../src/contract.ts'
 import type { DetachedLease, Job, Lease, Locks, MultiLease } from '../../../src/index.ts'

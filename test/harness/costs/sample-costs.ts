@@ -1,8 +1,8 @@
 /** Runs the operation of a feature, and counts its costs. */
+
 import { RoundTripMeter } from '../proxies/round-trip-meter.ts'
 import type { Feature, Operation } from './feature.ts'
-import type { StageOptions } from './stage.ts'
-import { Stage } from './stage.ts'
+import { Stage, type StageOptions } from './stage.ts'
 
 /** The costs of one operation. A cost that could not be measured is absent. */
 export interface Costs {

@@ -1,21 +1,21 @@
 /** The servers whose costs the budgets and the benchmark of features count. */
+
 import { Redis } from 'ioredis'
 import { Client } from 'pg'
 import { EtcdBackend, EtcdClient } from '../../../src/backends/etcd/index.ts'
 import { connectToFirstWritableServer } from '../../../src/backends/postgres/connection.ts'
 import { PostgresBackend } from '../../../src/backends/postgres/index.ts'
 import { parsePostgresUrl } from '../../../src/backends/postgres/url.ts'
-import { createClientForLocation } from '../../../src/backends/redis/topology/connection-factory.ts'
 import { RedisBackend } from '../../../src/backends/redis/index.ts'
+import { createClientForLocation } from '../../../src/backends/redis/topology/connection-factory.ts'
 import { parseRedisUrl } from '../../../src/backends/redis/url.ts'
-import type { Backend } from '../../../src/contract.ts'
 import { createBackendForUrl } from '../../../src/connect/connect.ts'
+import type { Backend } from '../../../src/contract.ts'
 import type { Runtime } from '../../../src/runtime/runtime.ts'
 import { queryMysql, queryPostgres } from '../servers/admin.ts'
 import { DatabaseServer, MARIADB, POSTGRES, withArgs } from '../servers/database.ts'
 import { Etcd, LONG_TIMEOUT } from '../servers/etcd.ts'
 import { startMariadb } from '../servers/mariadb.ts'
-import type { Meter } from '../servers/meters.ts'
 import {
   countDuring,
   countRedisRequests,
@@ -23,6 +23,7 @@ import {
   createMariadbMeter,
   createPostgresMeter,
   createRedisMeter,
+  type Meter,
   METERED_POSTGRES,
 } from '../servers/meters.ts'
 import { RedisServer } from '../servers/redis.ts'

@@ -1,4 +1,5 @@
 /** What a feature gets to set itself up: a server, a build of holdfast, and cleanup. */
+
 import { spawn } from 'node:child_process'
 import { once } from 'node:events'
 import { createRequire } from 'node:module'

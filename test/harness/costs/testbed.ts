@@ -2,16 +2,15 @@
  * Real clients of a real server, on simulated time. They neither poll nor renew while that time
  * stands still, and all leases outlast the tests. So a busy machine does not change the counts.
  */
+
 import { setImmediate } from 'node:timers/promises'
-import type { Backend, LockRequest } from '../../../src/contract.ts'
-import { MAX_CAPACITY } from '../../../src/contract.ts'
+import { type Backend, type LockRequest, MAX_CAPACITY } from '../../../src/contract.ts'
 import type { Locks } from '../../../src/locks.ts'
 import type { Runtime } from '../../../src/runtime/runtime.ts'
 import { SimulatedTime } from '../../../src/testing/simulated.ts'
 import { HOUR_MS } from '../../../src/util/time-units.ts'
 import { connect } from '../connect.ts'
-import type { Counts } from '../servers/meters.ts'
-import { countDuring } from '../servers/meters.ts'
+import { countDuring, type Counts } from '../servers/meters.ts'
 import type { MeteredServer } from './servers.ts'
 
 export const CLAIM_TIMEOUT_MS: number = HOUR_MS

@@ -1,6 +1,10 @@
 import { randomUUID } from 'node:crypto'
-import type { AcquireResult, Backend, LockRequest } from '../../../src/contract.ts'
-import { MAX_CAPACITY } from '../../../src/contract.ts'
+import {
+  type AcquireResult,
+  type Backend,
+  type LockRequest,
+  MAX_CAPACITY,
+} from '../../../src/contract.ts'
 
 /** Sends an `acquire` for each of the names `prefix-0`, `prefix-1` and so on, without a client. */
 export function acquireEach(

@@ -1,4 +1,5 @@
 /** Starts a server for each backend, for tests that run against all of them. */
+
 import { mkdtempSync, rmSync } from 'node:fs'
 import { tmpdir, userInfo } from 'node:os'
 import { join } from 'node:path'
@@ -9,8 +10,8 @@ import {
   MARIADB,
   SYNCED_POSTGRES,
 } from '../../harness/servers/database.ts'
-import { startMariadb } from '../../harness/servers/mariadb.ts'
 import { Etcd } from '../../harness/servers/etcd.ts'
+import { startMariadb } from '../../harness/servers/mariadb.ts'
 import { RedisServer } from '../../harness/servers/redis.ts'
 
 /** A running server, or a temporary file store. */

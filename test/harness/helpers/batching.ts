@@ -1,8 +1,9 @@
 /** The tests that every built-in compare-and-swap store must pass with its batches. */
+
 import { expect, onTestFinished, test, vi } from 'vitest'
-import type { WriteRequest } from '../../../src/store/store.ts'
 import type { Backend, RenewResult } from '../../../src/contract.ts'
 import { realRuntime } from '../../../src/runtime/runtime.ts'
+import type { WriteRequest } from '../../../src/store/store.ts'
 import { acquireEach } from './acquire-each.ts'
 
 export interface BatchingServer {

@@ -1,4 +1,5 @@
 /** Browser detection and accessibility checks for page tests. */
+
 import { spawnSync } from 'node:child_process'
 import { readFileSync } from 'node:fs'
 import { createRequire } from 'node:module'

@@ -1,4 +1,5 @@
 /** Bundles a program as a user's build would: minified, and into one ES module. */
+
 import { writeFileSync } from 'node:fs'
 import { isBuiltin } from 'node:module'
 import { join } from 'node:path'

@@ -1,4 +1,5 @@
 /** For `toMatchObject`: the two ways in which a call fails with `LOCK_BUSY`. */
+
 import { expect } from 'vitest'
 
 /** The call did not wait. */

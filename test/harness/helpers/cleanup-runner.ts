@@ -1,5 +1,4 @@
-import type { RunnerTestSuite } from 'vitest'
-import { TestRunner } from 'vitest'
+import { type RunnerTestSuite, TestRunner } from 'vitest'
 
 /**
  * Runs the `afterAll` hooks of skipped files and suites too. Vitest loads a file before it applies

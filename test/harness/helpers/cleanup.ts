@@ -2,6 +2,7 @@
  * Automatic cleanup of connections and servers. Concurrent tests must use the `onTestFinished` of
  * their own context instead.
  */
+
 import { afterAll, onTestFinished } from 'vitest'
 
 type Closeable = { end(): unknown } | { close(): unknown } | { disconnect(): unknown }

@@ -1,4 +1,5 @@
 /** Runs the CLI as a child process against a temporary store, and captures its output. */
+
 import { spawn } from 'node:child_process'
 import { existsSync, mkdtempSync, readFileSync, rmSync, writeFileSync } from 'node:fs'
 import { tmpdir } from 'node:os'

@@ -5,6 +5,7 @@
  * Failures outside of tests count too: a file that does not load, a hook, an unhandled rejection.
  * Whenever Vitest reports a failed run, the failure count is at least 1.
  */
+
 import { stripVTControlCharacters } from 'node:util'
 import type { Reporter, TestModule } from 'vitest/node'
 

@@ -2,6 +2,7 @@
  * Runs before every test file. Many tests provoke the library's warnings, so they are collected,
  * and shown only with a test that fails. Node prints all other warnings, which may reveal a bug.
  */
+
 import { afterAll, beforeEach } from 'vitest'
 
 /** Node reports `stripTypeScriptTypes` as experimental. */

@@ -1,15 +1,16 @@
 /** Backend commands as functions, for tests that send one command at a time. */
-import type {
-  Backend,
-  RequestRef,
-  Command,
-  LockRequest,
-  BackendEvent,
-  CommandResult,
-  QueueSnapshot,
-  Op,
+
+import {
+  type Backend,
+  type BackendEvent,
+  type Command,
+  type CommandResult,
+  type LockRequest,
+  MAX_CAPACITY,
+  type Op,
+  type QueueSnapshot,
+  type RequestRef,
 } from '../../../src/contract.ts'
-import { MAX_CAPACITY } from '../../../src/contract.ts'
 import { realRuntime } from '../../../src/runtime/runtime.ts'
 
 type Executor = Pick<Backend, 'execute'>

@@ -1,4 +1,5 @@
 /** Corrupts replies, and runs a workload in which only results and holdfast's errors may occur. */
+
 import { inspect } from 'node:util'
 import { expect } from 'vitest'
 import { HoldfastError } from '../../../src/errors/errors.ts'

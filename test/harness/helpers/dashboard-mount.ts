@@ -1,4 +1,5 @@
 /** Checks that a dashboard which is mounted as in docs/dashboard.md answers only at its own path. */
+
 import { once } from 'node:events'
 import { readFileSync } from 'node:fs'
 import { request } from 'node:http'

@@ -4,20 +4,25 @@
  *
  * The sets of names, requests and durations are small, so that commands often interact.
  */
+
 import assert from 'node:assert/strict'
 import * as fc from 'fast-check'
 import { describe, expect, onTestFinished, test } from 'vitest'
-import type {
-  Backend,
-  RequestRef,
-  Command,
-  LockRequest,
-  CommandResult,
-} from '../../../src/contract.ts'
-import { MAX_CAPACITY } from '../../../src/contract.ts'
 import { getQueueName } from '../../../src/command.ts'
-import type { ClockReading, QueueEntry, QueueCommand } from '../../../src/queue/lock-table.ts'
-import { LockTable } from '../../../src/queue/lock-table.ts'
+import {
+  type Backend,
+  type Command,
+  type CommandResult,
+  type LockRequest,
+  MAX_CAPACITY,
+  type RequestRef,
+} from '../../../src/contract.ts'
+import {
+  type ClockReading,
+  LockTable,
+  type QueueCommand,
+  type QueueEntry,
+} from '../../../src/queue/lock-table.ts'
 import { listAllQueues, bindCommands } from './commands.ts'
 
 /** 1 January 2026. */

@@ -1,8 +1,8 @@
 /** A host name with one loopback address for each of several servers, like a headless service. */
+
 import dns from 'node:dns'
 import { once } from 'node:events'
-import type { Server, Socket } from 'node:net'
-import { connect, createServer } from 'node:net'
+import { connect, createServer, type Server, type Socket } from 'node:net'
 import { afterAll, vi } from 'vitest'
 import { freePort } from '../../harness/servers/free-port.ts'
 

@@ -1,4 +1,5 @@
 /** A scenario in which a firewall silently drops idle connections. */
+
 import { expect } from 'vitest'
 import type { Locks } from '../../../src/index.ts'
 import type { TcpProxy } from '../../harness/proxies/tcp-proxy.ts'

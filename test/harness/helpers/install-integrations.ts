@@ -1,4 +1,5 @@
 /** The global setup of the test projects that may import a package of tools/deps/integrations. */
+
 import { installPackages } from '../../../tools/packages.mjs'
 
 export function setup(): Promise<void> {

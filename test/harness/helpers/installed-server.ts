@@ -1,4 +1,5 @@
 /** Lets `npm test` use a server that happens to be installed, and say so if it cannot. */
+
 import { setTimeout as sleep } from 'node:timers/promises'
 import { beforeEach } from 'vitest'
 import { findServer, hasProgram, versionOf } from '../../../tools/servers.mjs'

@@ -1,4 +1,5 @@
 /** Runs contended critical sections on several connections while a test injects server faults. */
+
 import { setTimeout as sleep } from 'node:timers/promises'
 import { expect, onTestFinished } from 'vitest'
 import type { Backend } from '../../../src/contract.ts'

@@ -1,4 +1,5 @@
 /** Observes a MySQL server through an administrator's connection. */
+
 import type { Connection, RowDataPacket } from 'mysql2/promise'
 
 /** Counts the running statements on the table of the locks whose state is `LIKE` the pattern. */

@@ -1,4 +1,5 @@
 /** Linux namespaces. Creating one takes CAP_SYS_ADMIN, which root lacks in a default container. */
+
 import { spawnSync } from 'node:child_process'
 import type { TestContext } from 'vitest'
 

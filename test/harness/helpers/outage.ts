@@ -1,4 +1,5 @@
 /** For tests in which the server is unavailable while a caller waits for a lock. */
+
 import { subscribe, unsubscribe } from 'node:diagnostics_channel'
 import type { HoldfastEvents, Lease, Locks } from '../../../src/index.ts'
 

@@ -1,6 +1,7 @@
 /**
  * Packs the package as it would be published, and installs it into a project, without the network.
  */
+
 import { execFileSync } from 'node:child_process'
 import { readFileSync, writeFileSync } from 'node:fs'
 import { join } from 'node:path'

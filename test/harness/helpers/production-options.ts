@@ -1,4 +1,5 @@
 /** Users copy the client of the production guide, so examples must also work with its options. */
+
 import { compileFunction } from 'node:vm'
 import type { ConnectOptions } from '../../../src/index.ts'
 import { readPage } from '../../../tools/docs/pages.ts'

@@ -2,6 +2,7 @@
  * A Vitest reporter for runs of many files, beside `minimal`, which prints only failures. It shows
  * the progress and the reasons for skipped tests, and records the time of each file.
  */
+
 import { writeFileSync } from 'node:fs'
 import type { UserConsoleLog } from 'vitest'
 import type { Reporter, TestModule, TestSpecification } from 'vitest/node'

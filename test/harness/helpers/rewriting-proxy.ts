@@ -1,6 +1,5 @@
 import { once } from 'node:events'
-import type { AddressInfo } from 'node:net'
-import { connect as connectTo, createServer } from 'node:net'
+import { type AddressInfo, connect as connectTo, createServer } from 'node:net'
 import { onTestFinished } from 'vitest'
 
 /** Starts a proxy that rewrites the client's packets, and returns its URL. Lengths must not change. */

@@ -4,6 +4,7 @@
  * - Codex: a program can create a Unix socket, but cannot bind or connect it.
  * - Claude Code: a program cannot create a Unix socket, and has its own network namespace.
  */
+
 import { spawnSync } from 'node:child_process'
 import type { TestContext } from 'vitest'
 import { requireNamespaces } from './namespaces.ts'

@@ -1,4 +1,5 @@
 /** Runs before every test file, and seeds fast-check. */
+
 import * as fc from 'fast-check'
 import { SEED } from './settings.ts'
 

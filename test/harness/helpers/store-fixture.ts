@@ -1,12 +1,11 @@
 /** An in-memory store for tests. It can add latency, reject writes and lose replies. */
-import type { CasBackendOptions } from '../../../src/store/backend.ts'
-import { CasBackend } from '../../../src/store/backend.ts'
+
+import type { Backend, LockRequest, AcquireResult } from '../../../src/contract.ts'
+import type { Runtime } from '../../../src/runtime/runtime.ts'
+import { CasBackend, type CasBackendOptions } from '../../../src/store/backend.ts'
 import { RequestBatcher } from '../../../src/store/batch.ts'
 import type { Store } from '../../../src/store/index.ts'
-import type { Backend, LockRequest, AcquireResult } from '../../../src/contract.ts'
-import type { SimulatedRuntime } from '../../../src/testing/simulated.ts'
-import { SimulatedTime } from '../../../src/testing/simulated.ts'
-import type { Runtime } from '../../../src/runtime/runtime.ts'
+import { type SimulatedRuntime, SimulatedTime } from '../../../src/testing/simulated.ts'
 import { createRequest } from './commands.ts'
 
 export interface StoreOptions {

@@ -1,4 +1,5 @@
 /** Compares a compare-and-swap store with a map, for writes that differ in every field. */
+
 import assert from 'node:assert/strict'
 import * as fc from 'fast-check'
 import type { PooledStore } from '../../../src/store/pooled-store.ts'

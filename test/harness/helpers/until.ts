@@ -1,4 +1,5 @@
 /** Polls for a condition. Kept free of vitest imports, because standalone scripts use it too. */
+
 import { setTimeout as sleep } from 'node:timers/promises'
 
 export async function until(

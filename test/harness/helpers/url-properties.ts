@@ -1,4 +1,5 @@
 /** The property tests for a parser of URLs, and for `formatUrl`. */
+
 import { inspect } from 'node:util'
 import * as fc from 'fast-check'
 import { expect, test } from 'vitest'

@@ -3,6 +3,7 @@
  *
  * It runs from source, on any Node that the package supports. It uses the built package in `dist/`.
  */
+
 import { readFileSync, writeFileSync } from 'node:fs'
 import { setImmediate as nextTick } from 'node:timers/promises'
 import * as holdfast from '../../../dist/index.js'

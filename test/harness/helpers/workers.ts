@@ -5,6 +5,7 @@
  * contains both the work and its expected result. The function is sent as source text: it can use
  * its two parameters and Node's globals, but no variables from enclosing scopes.
  */
+
 import { mkdtempSync, rmSync } from 'node:fs'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'

@@ -1,17 +1,25 @@
 /** Simulated processes that share an in-memory backend. */
+
 import { subscribe, unsubscribe } from 'node:diagnostics_channel'
 import { onTestFinished, vi } from 'vitest'
-import type { Backend } from '../../../src/contract.ts'
 import { memoryBackend } from '../../../src/backends/memory/index.ts'
 import type { ConnectOptions, InternalLimits } from '../../../src/connect/config.ts'
+import type { Backend } from '../../../src/contract.ts'
 import type { HoldfastEvents } from '../../../src/core/lease/events.ts'
 import type { Locks } from '../../../src/locks.ts'
-import type { FaultPlan, FaultPreset, CallKind } from '../proxies/faulty-backend.ts'
-import { createFaultyBackend } from '../proxies/faulty-backend.ts'
-import type { SimulatedRuntime, SimulatedTime } from '../../../src/testing/simulated.ts'
-import { simulatedTime } from '../../../src/testing/simulated.ts'
-import { createBackendView } from './backend-view.ts'
+import {
+  type SimulatedRuntime,
+  type SimulatedTime,
+  simulatedTime,
+} from '../../../src/testing/simulated.ts'
 import { connect } from '../connect.ts'
+import {
+  type CallKind,
+  createFaultyBackend,
+  type FaultPlan,
+  type FaultPreset,
+} from '../proxies/faulty-backend.ts'
+import { createBackendView } from './backend-view.ts'
 
 export interface ProcessOptions extends ConnectOptions, InternalLimits {
   /** The network faults to inject. */

@@ -14,6 +14,7 @@
  * An unfenced register accepts every access, and shows which updates would be lost without fencing.
  * A run in which it loses none proves nothing about fencing.
  */
+
 import type { Access, Recorder } from './history.ts'
 
 /** The hold that accesses the register, and its fencing token. */

@@ -1,4 +1,5 @@
 /** Renews and releases detached leases by their tokens, and records the calls in a history. */
+
 import type { Locks } from '../../../src/locks.ts'
 import type { EventData, TokenCall } from './history.ts'
 

@@ -1,4 +1,5 @@
 /** Kills servers and workers if the process that started them exits early. */
+
 import type { ChildProcess } from 'node:child_process'
 
 const running = new Map<ChildProcess, NodeJS.Signals>()

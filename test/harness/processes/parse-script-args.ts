@@ -1,7 +1,7 @@
 /** Command-line parsing for this repository's scripts. */
+
 import { readFileSync } from 'node:fs'
-import type { ParseArgsConfig } from 'node:util'
-import { parseArgs } from 'node:util'
+import { parseArgs, type ParseArgsConfig } from 'node:util'
 
 /**
  * Like `parseArgs`, but reports an unknown argument in one line and exits with code 64. `--help`

@@ -1,4 +1,5 @@
 /** Pauses a process at a known moment. */
+
 import type { ChildProcess } from 'node:child_process'
 import { existsSync, readFileSync, readdirSync } from 'node:fs'
 

@@ -1,6 +1,7 @@
 /**
  * The worker's side of the protocol: replies to calls, one line of JSON each, until stdin closes.
  */
+
 import { createInterface } from 'node:readline'
 import { realRuntime } from '../../../src/runtime/runtime.ts'
 

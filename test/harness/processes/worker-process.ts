@@ -2,12 +2,12 @@
  * The parent's handle on a worker process. It sends commands as lines of JSON, and can pause,
  * resume and kill the worker, which it records in the history. `serve.ts` is the worker's side.
  */
-import type { ChildProcess } from 'node:child_process'
-import { spawn } from 'node:child_process'
+
+import { type ChildProcess, spawn } from 'node:child_process'
 import { readFileSync } from 'node:fs'
 import { createInterface } from 'node:readline'
-import type { Event } from '../history/history.ts'
 import { hostNow, until } from '../clocks/host-clock.ts'
+import type { Event } from '../history/history.ts'
 import { killOnExit } from './kill-on-exit.ts'
 import type { WorkerReply, WorkerRequest } from './serve.ts'
 

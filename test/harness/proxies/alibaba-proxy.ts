@@ -2,9 +2,9 @@
  * Imitates the script check in the proxy of an Alibaba Cloud cluster, after the replies in
  * redisson/redisson#4221: the key of a `redis.call` must be a bare `KEYS[n]`.
  */
+
 import { once } from 'node:events'
-import type { AddressInfo } from 'node:net'
-import { connect, createServer } from 'node:net'
+import { type AddressInfo, connect, createServer } from 'node:net'
 import { pipeline } from 'node:stream'
 
 const COMPUTED_KEY = /redis\.p?call\('\w+', (?!KEYS\[\w+\][,)])/

@@ -1,7 +1,7 @@
 /** Partitions the bus of a Redis Cluster, on which its nodes gossip, vote and forward messages. */
+
 import { once } from 'node:events'
-import type { AddressInfo, Server, Socket } from 'node:net'
-import { connect, createServer } from 'node:net'
+import { type AddressInfo, connect, createServer, type Server, type Socket } from 'node:net'
 
 /** Where the first message of a link has its sender's node ID. See `clusterMsg` in Redis. */
 const SENDER_RANGE = [40, 80] as const

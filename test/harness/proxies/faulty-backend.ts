@@ -7,7 +7,7 @@
  *
  * As on a real network, a request that is in flight still arrives after its caller has timed out.
  */
-import { BackendError } from '../../../src/errors/errors.ts'
+
 import type {
   Backend,
   Command,
@@ -17,8 +17,8 @@ import type {
   QueueSnapshot,
   Op,
 } from '../../../src/contract.ts'
-import type { Runtime } from '../../../src/runtime/runtime.ts'
-import { sleepFor, realRuntime } from '../../../src/runtime/runtime.ts'
+import { BackendError } from '../../../src/errors/errors.ts'
+import { realRuntime, type Runtime, sleepFor } from '../../../src/runtime/runtime.ts'
 
 /** The calls that a plan can affect: commands, other backend methods, and events (`event`). */
 export type CallKind = Op | 'list' | 'diagnose' | 'close' | 'event'

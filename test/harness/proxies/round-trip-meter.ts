@@ -5,9 +5,9 @@
  *
  * A busy machine can split a wave in two, so take the least of a few counts.
  */
+
 import { once } from 'node:events'
-import type { AddressInfo, Socket } from 'node:net'
-import { connect, createServer } from 'node:net'
+import { type AddressInfo, connect, createServer, type Socket } from 'node:net'
 import { setImmediate, setTimeout as sleep } from 'node:timers/promises'
 
 /** The silence that ends a wave. */

@@ -1,7 +1,7 @@
 /** TCP proxies that inject network faults between a client and a server. */
+
 import { once } from 'node:events'
-import type { Server, Socket } from 'node:net'
-import { connect, createServer } from 'node:net'
+import { connect, createServer, type Server, type Socket } from 'node:net'
 
 /** `up`: from the client to the server; `down`: back. */
 export type Direction = 'up' | 'down' | 'both'

@@ -1,7 +1,7 @@
 /** The part of Upstash's REST API that runs commands and pipelines, in front of a real Redis. */
+
 import { once } from 'node:events'
-import type { IncomingMessage } from 'node:http'
-import { createServer } from 'node:http'
+import { createServer, type IncomingMessage } from 'node:http'
 import type { AddressInfo } from 'node:net'
 import { json } from 'node:stream/consumers'
 import { Redis } from 'ioredis'

@@ -1,7 +1,7 @@
 /** Runs commands on a database as its administrator, on a new connection for each call. */
+
 import { MongoClient } from 'mongodb'
-import type { RowDataPacket } from 'mysql2/promise'
-import { createConnection } from 'mysql2/promise'
+import { createConnection, type RowDataPacket } from 'mysql2/promise'
 import { Client } from 'pg'
 
 /** Returns the rows of the last statement. */

@@ -2,6 +2,7 @@
  * The Redis and etcd programs that tests start. tools/servers.mjs selects them, and
  * `REDIS_SERVER=/path/to/redis-server` and `ETCD=/path/to/etcd` override its choice.
  */
+
 import { existsSync } from 'node:fs'
 import { dirname, join } from 'node:path'
 import { findServer } from '../../../tools/servers.mjs'

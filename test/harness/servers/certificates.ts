@@ -1,4 +1,5 @@
 /** Creates a test certificate authority, a server certificate and a client certificate. */
+
 import { execFile } from 'node:child_process'
 import { writeFileSync } from 'node:fs'
 import { join } from 'node:path'

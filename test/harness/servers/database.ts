@@ -1,6 +1,6 @@
 /** Real database servers for tests. Each has its own loopback port and data directory. */
-import type { ChildProcess } from 'node:child_process'
-import { execFile, execFileSync, spawn } from 'node:child_process'
+
+import { type ChildProcess, execFile, execFileSync, spawn } from 'node:child_process'
 import { once } from 'node:events'
 import {
   chmodSync,
@@ -17,14 +17,13 @@ import { createInterface } from 'node:readline'
 import { setTimeout as sleep } from 'node:timers/promises'
 import { promisify } from 'node:util'
 import { MongoClient } from 'mongodb'
-import type { RowDataPacket } from 'mysql2/promise'
-import { createConnection } from 'mysql2/promise'
+import { createConnection, type RowDataPacket } from 'mysql2/promise'
 import { findServer } from '../../../tools/servers.mjs'
-import { createCertificates } from './certificates.ts'
 import type { FakeClock } from '../clocks/fake-clock.ts'
-import { freePort } from './free-port.ts'
 import { killOnExit } from '../processes/kill-on-exit.ts'
 import { pauseProcess } from '../processes/pause-process.ts'
+import { createCertificates } from './certificates.ts'
+import { freePort } from './free-port.ts'
 
 const execute = promisify(execFile)
 

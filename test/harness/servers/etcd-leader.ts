@@ -1,4 +1,5 @@
 /** Finds the leader of an etcd cluster. */
+
 import { EtcdClient } from '../../../src/backends/etcd/index.ts'
 import { eventually } from '../clocks/host-clock.ts'
 import type { Etcd } from './etcd.ts'

@@ -1,6 +1,6 @@
 /** Real etcd clusters for tests. Each member has its own loopback ports and data directory. */
-import type { ChildProcess } from 'node:child_process'
-import { execFile, spawn } from 'node:child_process'
+
+import { type ChildProcess, execFile, spawn } from 'node:child_process'
 import { once } from 'node:events'
 import { mkdtempSync, rmSync } from 'node:fs'
 import { get } from 'node:http'
@@ -9,18 +9,17 @@ import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { setTimeout as sleep } from 'node:timers/promises'
 import { promisify } from 'node:util'
+import type { Message } from '../../../src/backends/etcd/grpc/rpc.ts'
 import type { EtcdClient } from '../../../src/backends/etcd/index.ts'
 import { KeyLayout } from '../../../src/backends/etcd/queue/keys.ts'
 import { toOwnerId } from '../../../src/backends/etcd/queue/records.ts'
-import type { Message } from '../../../src/backends/etcd/grpc/rpc.ts'
 import type { RequestRef } from '../../../src/contract.ts'
 import type { Locks } from '../../../src/index.ts'
-import type { TestOptions } from '../connect.ts'
-import { connect as connectLocks } from '../connect.ts'
-import { ETCD, ETCDCTL } from './binaries.ts'
-import { freePort } from './free-port.ts'
+import { connect as connectLocks, type TestOptions } from '../connect.ts'
 import { killOnExit } from '../processes/kill-on-exit.ts'
 import { pauseProcess } from '../processes/pause-process.ts'
+import { ETCD, ETCDCTL } from './binaries.ts'
+import { freePort } from './free-port.ts'
 
 /**
  * The heartbeat interval and election timeout. The minimum lease TTL is 1.5 times the election

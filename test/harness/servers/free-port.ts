@@ -1,4 +1,5 @@
 /** Finds free ports for the servers of a test. */
+
 import { randomInt } from 'node:crypto'
 import { createSocket } from 'node:dgram'
 import { once } from 'node:events'

@@ -1,6 +1,6 @@
 /** A real `kube-apiserver` with RBAC and its own etcd, on free loopback ports. It has no nodes. */
-import type { ChildProcess } from 'node:child_process'
-import { spawn } from 'node:child_process'
+
+import { type ChildProcess, spawn } from 'node:child_process'
 import { generateKeyPairSync, randomUUID } from 'node:crypto'
 import { once } from 'node:events'
 import { mkdtempSync, readFileSync, rmSync, writeFileSync } from 'node:fs'

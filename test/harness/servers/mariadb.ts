@@ -1,8 +1,7 @@
 /** A MariaDB server with an empty database. */
-import type { RowDataPacket } from 'mysql2/promise'
-import { createConnection } from 'mysql2/promise'
-import type { ServerSpec } from './database.ts'
-import { DatabaseServer, MARIADB } from './database.ts'
+
+import { createConnection, type RowDataPacket } from 'mysql2/promise'
+import { DatabaseServer, MARIADB, type ServerSpec } from './database.ts'
 
 export async function startMariadb(
   spec: ServerSpec = MARIADB,

@@ -2,15 +2,14 @@
  * Counts the work of a server, from its own statistics. Unlike a duration, a count does not depend
  * on the machine or its load. A meter counts the work of all clients, except for its own.
  */
+
 import { once } from 'node:events'
 import { connect } from 'node:net'
 import { text } from 'node:stream/consumers'
 import { Redis } from 'ioredis'
-import type { RowDataPacket } from 'mysql2/promise'
-import { createConnection } from 'mysql2/promise'
+import { createConnection, type RowDataPacket } from 'mysql2/promise'
 import { Client } from 'pg'
-import type { ServerSpec } from './database.ts'
-import { POSTGRES, withArgs } from './database.ts'
+import { POSTGRES, type ServerSpec, withArgs } from './database.ts'
 
 export type Counts<Unit extends string = string> = Record<Unit, number>
 

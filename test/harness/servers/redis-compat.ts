@@ -1,4 +1,5 @@
 /** Arguments that came with Redis 6.2, and their replacements for older servers. */
+
 import { REDIS_SERVER, versionOf } from './binaries.ts'
 
 const [major = 0, minor = 0] = (versionOf(REDIS_SERVER) ?? '').split('.').map(Number)

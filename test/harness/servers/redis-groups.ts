@@ -1,11 +1,11 @@
 /** Groups of Redis servers: a primary with replicas, alone or under sentinels, and a cluster. */
+
 import { setTimeout as sleep } from 'node:timers/promises'
 import { Redis } from 'ioredis'
 import type { FakeClock } from '../clocks/fake-clock.ts'
 import { ClusterBus } from '../proxies/cluster-bus.ts'
 import { TcpProxy } from '../proxies/tcp-proxy.ts'
-import type { RedisOptions } from './redis.ts'
-import { RedisServer } from './redis.ts'
+import { type RedisOptions, RedisServer } from './redis.ts'
 
 const SLOTS = Array.from({ length: 16_384 }, (_, slot) => String(slot))
 

@@ -1,16 +1,16 @@
 /** Real Redis servers for tests. Each has its own loopback port, and no persistence by default. */
-import type { ChildProcess } from 'node:child_process'
-import { spawn } from 'node:child_process'
+
+import { type ChildProcess, spawn } from 'node:child_process'
 import { once } from 'node:events'
 import { mkdtempSync, rmSync, writeFileSync } from 'node:fs'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { createInterface } from 'node:readline'
 import { setTimeout as sleep } from 'node:timers/promises'
-import { REDIS_SERVER } from './binaries.ts'
-import { freePort } from './free-port.ts'
 import { killOnExit } from '../processes/kill-on-exit.ts'
 import { pauseProcess } from '../processes/pause-process.ts'
+import { REDIS_SERVER } from './binaries.ts'
+import { freePort } from './free-port.ts'
 
 export interface RedisOptions {
   /** Additional environment variables for the server, such as those of a `FakeClock`. */

@@ -1,4 +1,5 @@
 /** Replication of PostgreSQL and MariaDB. A primary's port may be that of a proxy in front of it. */
+
 import { eventually } from '../clocks/host-clock.ts'
 import { queryMysql, queryPostgres } from './admin.ts'
 import { DatabaseServer, postgresStandby, withArgs } from './database.ts'

@@ -1,4 +1,5 @@
 /** A small tmpfs, for tests that need a full disk. */
+
 import { execFileSync } from 'node:child_process'
 import { appendFileSync, mkdtempSync, rmSync, writeFileSync } from 'node:fs'
 import { tmpdir } from 'node:os'

@@ -1,4 +1,5 @@
 /** twemproxy (Debian's `nutcracker`) in front of two Redis shards. */
+
 import { once } from 'node:events'
 import { globSync, writeFileSync } from 'node:fs'
 import { connect } from 'node:net'
@@ -6,8 +7,7 @@ import { join } from 'node:path'
 import { setTimeout as sleep } from 'node:timers/promises'
 import { DatabaseServer } from './database.ts'
 import { freePort } from './free-port.ts'
-import type { RedisOptions } from './redis.ts'
-import { RedisServer } from './redis.ts'
+import { type RedisOptions, RedisServer } from './redis.ts'
 
 export interface Twemproxy {
   readonly url: string

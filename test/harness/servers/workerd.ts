@@ -1,6 +1,6 @@
 /** Runs a Cloudflare Worker in workerd, the runtime of Cloudflare Workers, on a loopback port. */
-import type { ChildProcess } from 'node:child_process'
-import { spawn } from 'node:child_process'
+
+import { type ChildProcess, spawn } from 'node:child_process'
 import { once } from 'node:events'
 import { mkdirSync, mkdtempSync, rmSync, symlinkSync, writeFileSync } from 'node:fs'
 import { createRequire } from 'node:module'

@@ -1,29 +1,27 @@
 /** The faults of a database: PostgreSQL, MariaDB and MongoDB. */
-import type { RowDataPacket } from 'mysql2/promise'
-import { createConnection } from 'mysql2/promise'
-import type { Endpoint } from '../fault-injection/worker-pool.ts'
-import type { Fault } from '../fault-injection/nemesis.ts'
-import { whileHolding } from '../fault-injection/nemesis.ts'
-import { wasLost } from '../fault-injection/fault-effects.ts'
-import { loseServer } from '../fault-injection/lose-server.ts'
-import { createProxiedEndpoint } from '../fault-injection/proxied-endpoint.ts'
-import type { Environment, Deployment } from '../fault-injection/run-test.ts'
-import { WORKLOADS } from '../fault-injection/workloads.ts'
+
+import { createConnection, type RowDataPacket } from 'mysql2/promise'
 import { FakeClock } from '../../harness/clocks/fake-clock.ts'
-import type { ProxyGroup } from '../../harness/proxies/tcp-proxy.ts'
-import { TcpProxy } from '../../harness/proxies/tcp-proxy.ts'
+import { type ProxyGroup, TcpProxy } from '../../harness/proxies/tcp-proxy.ts'
 import { queryMysql, queryPostgres } from '../../harness/servers/admin.ts'
-import type { ServerSpec } from '../../harness/servers/database.ts'
 import {
   DatabaseServer,
   MARIADB,
   MONGODB,
   POSTGRES,
+  type ServerSpec,
   withArgs,
   withFakeClock,
 } from '../../harness/servers/database.ts'
 import { startMariadb } from '../../harness/servers/mariadb.ts'
 import { startPostgresStandby } from '../../harness/servers/replication.ts'
+import { wasLost } from '../fault-injection/fault-effects.ts'
+import { loseServer } from '../fault-injection/lose-server.ts'
+import { type Fault, whileHolding } from '../fault-injection/nemesis.ts'
+import { createProxiedEndpoint } from '../fault-injection/proxied-endpoint.ts'
+import type { Environment, Deployment } from '../fault-injection/run-test.ts'
+import type { Endpoint } from '../fault-injection/worker-pool.ts'
+import { WORKLOADS } from '../fault-injection/workloads.ts'
 import { SERVER_CLOCK } from './server-clock.ts'
 import { SERVER_FROZEN } from './server-frozen.ts'
 import { SLOW_CLOCKS } from './slow-clocks.ts'

@@ -1,16 +1,16 @@
 /** The faults of an etcd cluster of three members. */
+
 import { EtcdClient } from '../../../src/backends/etcd/index.ts'
 import { hostNow, sleep } from '../../harness/clocks/host-clock.ts'
-import type { Endpoint } from '../fault-injection/worker-pool.ts'
-import type { Fault } from '../fault-injection/nemesis.ts'
-import { loseData } from '../fault-injection/nemesis.ts'
-import { failedWith, wasLost } from '../fault-injection/fault-effects.ts'
-import { createProxiedEndpoint } from '../fault-injection/proxied-endpoint.ts'
 import { pick } from '../../harness/random.ts'
-import type { Environment, Deployment } from '../fault-injection/run-test.ts'
-import { WORKLOADS, allNames, exclusiveNames } from '../fault-injection/workloads.ts'
-import { Etcd } from '../../harness/servers/etcd.ts'
 import { waitForLeader } from '../../harness/servers/etcd-leader.ts'
+import { Etcd } from '../../harness/servers/etcd.ts'
+import { failedWith, wasLost } from '../fault-injection/fault-effects.ts'
+import { type Fault, loseData } from '../fault-injection/nemesis.ts'
+import { createProxiedEndpoint } from '../fault-injection/proxied-endpoint.ts'
+import type { Environment, Deployment } from '../fault-injection/run-test.ts'
+import type { Endpoint } from '../fault-injection/worker-pool.ts'
+import { WORKLOADS, allNames, exclusiveNames } from '../fault-injection/workloads.ts'
 import { SLOW_CLOCKS } from './slow-clocks.ts'
 
 const COUNT = 3

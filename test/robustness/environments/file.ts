@@ -1,14 +1,14 @@
 /** The faults of a `file:` store, which gets its own directory. */
+
 import { mkdtempSync, renameSync, rmSync } from 'node:fs'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { sleep } from '../../harness/clocks/host-clock.ts'
-import type { Fault } from '../fault-injection/nemesis.ts'
-import { whileHolding } from '../fault-injection/nemesis.ts'
+import type { SmallDisk } from '../../harness/servers/small-disk.ts'
 import { failedWith } from '../fault-injection/fault-effects.ts'
+import { type Fault, whileHolding } from '../fault-injection/nemesis.ts'
 import type { Environment, Deployment } from '../fault-injection/run-test.ts'
 import { WORKLOADS, allNames } from '../fault-injection/workloads.ts'
-import type { SmallDisk } from '../../harness/servers/small-disk.ts'
 import { mountDiskFor, fillDisk } from './full-disk.ts'
 import { AHEAD_S, TIME_NAMESPACE_PREFIX } from './prerequisites.ts'
 

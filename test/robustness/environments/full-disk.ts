@@ -1,8 +1,8 @@
 /** The full-disk fault. */
+
 import { sleep } from '../../harness/clocks/host-clock.ts'
-import type { Fault, FaultContext } from '../fault-injection/nemesis.ts'
-import { whileHolding } from '../fault-injection/nemesis.ts'
 import { SmallDisk } from '../../harness/servers/small-disk.ts'
+import { type Fault, type FaultContext, whileHolding } from '../fault-injection/nemesis.ts'
 
 /** A server whose disk can be filled. */
 interface OnDisk {

@@ -1,15 +1,15 @@
 /** All environments that `npm run verify` tests. */
-import type { AnyEnvironment } from '../fault-injection/verify.ts'
-import type { Environment, Deployment } from '../fault-injection/run-test.ts'
-import { toAnyEnvironment } from '../fault-injection/verify.ts'
+
 import { FakeClock } from '../../harness/clocks/fake-clock.ts'
 import { KubernetesServer } from '../../harness/servers/kubernetes.ts'
-import { MET_PREREQUISITES } from './prerequisites.ts'
+import type { Environment, Deployment } from '../fault-injection/run-test.ts'
+import { type AnyEnvironment, toAnyEnvironment } from '../fault-injection/verify.ts'
 import { isDatabaseMissing, mongodb, mysql, postgres } from './databases.ts'
 import { etcd } from './etcd.ts'
 import { file } from './file.ts'
 import { kubernetes } from './kubernetes.ts'
 import { withPlainKeys } from './plain-keys.ts'
+import { MET_PREREQUISITES } from './prerequisites.ts'
 import { cluster, sentinel } from './redis-groups.ts'
 import { redis } from './redis.ts'
 

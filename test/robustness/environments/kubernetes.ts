@@ -1,11 +1,10 @@
 /** The faults of a Kubernetes API server. Workers use a service account with the documented Role. */
+
 import { sleep } from '../../harness/clocks/host-clock.ts'
 import { ProxyGroup } from '../../harness/proxies/tcp-proxy.ts'
-import type { KubernetesAccount } from '../../harness/servers/kubernetes.ts'
-import { KubernetesServer } from '../../harness/servers/kubernetes.ts'
+import { type KubernetesAccount, KubernetesServer } from '../../harness/servers/kubernetes.ts'
 import { toKubernetesUrl } from '../fault-injection/connect-to-url.ts'
-import type { Fault, FaultContext } from '../fault-injection/nemesis.ts'
-import { whileHolding } from '../fault-injection/nemesis.ts'
+import { type Fault, type FaultContext, whileHolding } from '../fault-injection/nemesis.ts'
 import type { Deployment, Environment } from '../fault-injection/run-test.ts'
 import type { Endpoint } from '../fault-injection/worker-pool.ts'
 import { WORKLOADS } from '../fault-injection/workloads.ts'

@@ -1,4 +1,5 @@
 /** The Redis environments of `--plain-keys`, in which a `SET NX` client shares the locks. */
+
 import type { Deployment, Environment } from '../fault-injection/run-test.ts'
 import { SERVER_CLOCK } from './server-clock.ts'
 

@@ -1,8 +1,9 @@
 /** Detects which fault prerequisites this machine meets. */
+
 import { spawnSync } from 'node:child_process'
-import type { Prerequisite } from '../fault-injection/nemesis.ts'
 import { FakeClock } from '../../harness/clocks/fake-clock.ts'
 import { SmallDisk } from '../../harness/servers/small-disk.ts'
+import type { Prerequisite } from '../fault-injection/nemesis.ts'
 
 /** The offset of the monotonic clock in the time namespace, in seconds. */
 export const AHEAD_S = 100_000

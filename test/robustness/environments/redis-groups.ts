@@ -1,20 +1,20 @@
 /** Redis servers with failover: a primary with sentinels, and a cluster. */
+
 import { eventually, sleep } from '../../harness/clocks/host-clock.ts'
-import type { Fault } from '../fault-injection/nemesis.ts'
-import { whileHolding } from '../fault-injection/nemesis.ts'
-import { wasLost } from '../fault-injection/fault-effects.ts'
-import { loseServer } from '../fault-injection/lose-server.ts'
 import { pick } from '../../harness/random.ts'
-import type { Environment, Deployment } from '../fault-injection/run-test.ts'
-import { createSlowReplies } from '../fault-injection/slow-replies.ts'
-import { WORKLOADS, exclusiveNames } from '../fault-injection/workloads.ts'
-import type { RedisServer } from '../../harness/servers/redis.ts'
 import {
   ClusterGroup,
   SentinelGroup,
   sendCommand,
   stopReplication,
 } from '../../harness/servers/redis-groups.ts'
+import type { RedisServer } from '../../harness/servers/redis.ts'
+import { wasLost } from '../fault-injection/fault-effects.ts'
+import { loseServer } from '../fault-injection/lose-server.ts'
+import { type Fault, whileHolding } from '../fault-injection/nemesis.ts'
+import type { Environment, Deployment } from '../fault-injection/run-test.ts'
+import { createSlowReplies } from '../fault-injection/slow-replies.ts'
+import { WORKLOADS, exclusiveNames } from '../fault-injection/workloads.ts'
 import { SLOW_CLOCKS } from './slow-clocks.ts'
 
 /**

@@ -1,7 +1,7 @@
 /** Faults of the server's clock. A lease expires only if the requesting client's clock agrees. */
+
 import { sleep } from '../../harness/clocks/host-clock.ts'
-import type { Fault, FaultContext } from '../fault-injection/nemesis.ts'
-import { whileHolding } from '../fault-injection/nemesis.ts'
+import { type Fault, type FaultContext, whileHolding } from '../fault-injection/nemesis.ts'
 
 interface WithFakeClock {
   /** Shifts the server's wall clock by `ms`, which may be negative. */

@@ -1,4 +1,5 @@
 /** The fault that pauses a server process. */
+
 import { sleep } from '../../harness/clocks/host-clock.ts'
 import type { Fault } from '../fault-injection/nemesis.ts'
 

@@ -2,10 +2,10 @@
  * Clock drift faults, for backends where each process times its lease with its own clock. They do
  * not apply to `file:`, whose processes share one clock.
  */
+
 import { sleep } from '../../harness/clocks/host-clock.ts'
-import type { Fault, FaultContext } from '../fault-injection/nemesis.ts'
-import { whileHolding } from '../fault-injection/nemesis.ts'
 import { wasLost } from '../fault-injection/fault-effects.ts'
+import { type Fault, type FaultContext, whileHolding } from '../fault-injection/nemesis.ts'
 import { allNames } from '../fault-injection/workloads.ts'
 
 /** The slowest clock rate that the default safety margin of 10% tolerates. */

@@ -2,15 +2,18 @@
  * Checks a history in a worker thread. A long history takes many seconds, and the main thread must
  * meanwhile serve the proxies and registers of concurrent tests.
  */
+
 import { once } from 'node:events'
 import { Worker, parentPort, workerData } from 'node:worker_threads'
 import { exclusion } from '../../harness/history/checkers/exclusion.ts'
-import type { CheckOptions } from '../../harness/history/checkers/index.ts'
-import { check } from '../../harness/history/checkers/index.ts'
-import type { Event, History, Violation } from '../../harness/history/history.ts'
-import { buildHistory } from '../../harness/history/history.ts'
-import type { PorcupineResult } from '../operations.ts'
-import { checkWithPorcupine } from '../operations.ts'
+import { check, type CheckOptions } from '../../harness/history/checkers/index.ts'
+import {
+  buildHistory,
+  type Event,
+  type History,
+  type Violation,
+} from '../../harness/history/history.ts'
+import { checkWithPorcupine, type PorcupineResult } from '../operations.ts'
 import { PLAIN_PROCESS } from './plain-client.ts'
 
 interface CheckRequest {

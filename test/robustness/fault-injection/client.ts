@@ -2,25 +2,30 @@
  * The client in a worker process. Its concurrent generators each run random workloads in a loop. It
  * also executes the commands of the nemesis.
  */
+
 import { spawn } from 'node:child_process'
 import type { ConnectOptions } from '../../../src/connect/config.ts'
 import type { Lease } from '../../../src/core/lease/lease.ts'
 import { realRuntime } from '../../../src/runtime/runtime.ts'
+import { hostNow, sleep } from '../../harness/clocks/host-clock.ts'
 import { FileRecorder } from '../../harness/history/history.ts'
 import type { TokenHandover } from '../../harness/history/token-calls.ts'
-import { hostNow, sleep } from '../../harness/clocks/host-clock.ts'
-import { LoadGenerator } from './load-generator.ts'
-import { ProbeLocks } from './probe-locks.ts'
+import { serve } from '../../harness/processes/serve.ts'
 import { SETUP_ENV } from '../../harness/processes/worker-process.ts'
 import { pick, createRandom } from '../../harness/random.ts'
-import { serve } from '../../harness/processes/serve.ts'
-import type { RelayConnection } from './token-relay.ts'
-import { connectToRelay } from './token-relay.ts'
+import { type Hold, LeaseRecorder } from './lease-recorder.ts'
+import { LoadGenerator } from './load-generator.ts'
+import { ProbeLocks } from './probe-locks.ts'
 import { RegisterClient } from './register-client.ts'
-import type { Hold } from './lease-recorder.ts'
-import { LeaseRecorder } from './lease-recorder.ts'
-import type { WorkloadContext, LockClient, Workload } from './workloads.ts'
-import { acquireDetached, takeOver, runIteration } from './workloads.ts'
+import { connectToRelay, type RelayConnection } from './token-relay.ts'
+import {
+  acquireDetached,
+  type LockClient,
+  runIteration,
+  takeOver,
+  type Workload,
+  type WorkloadContext,
+} from './workloads.ts'
 
 /** The settings of a worker, which it finds in its environment, as JSON. */
 export interface ClientSetup {

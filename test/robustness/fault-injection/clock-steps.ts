@@ -3,6 +3,7 @@
  * detached lease expires when the host's wall clock passes its `expiresAt`, so such a step may end
  * it.
  */
+
 import type { Event } from '../../harness/history/history.ts'
 
 export class ClockSteps {

@@ -1,4 +1,5 @@
 /** Creates the lock clients of a test. One URL describes each connection, also to Kubernetes. */
+
 import type { ConnectOptions } from '../../../src/connect/config.ts'
 import { connect } from '../../../src/connect/connect.ts'
 import type { Locks } from '../../../src/locks.ts'

@@ -1,4 +1,5 @@
 /** Predicates that detect whether a fault affected a process. If it did not, it proves nothing. */
+
 import type { History, Hold } from '../../harness/history/history.ts'
 
 export function wasLost(history: History): boolean {

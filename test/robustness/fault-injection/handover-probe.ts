@@ -4,9 +4,10 @@
  * Each worker has a lock of its own for this, outside the workloads and the history. Another worker
  * holds it, and releases it just after the owner has queued, when the next poll is furthest away.
  */
+
+import { hostNow, sleep } from '../../harness/clocks/host-clock.ts'
 import { classifyHandovers } from '../../harness/history/checkers/handover.ts'
 import type { TimedHandover } from '../../harness/history/history.ts'
-import { hostNow, sleep } from '../../harness/clocks/host-clock.ts'
 import { WorkerExitedError } from '../../harness/processes/worker-process.ts'
 import type { Worker, WorkerPool } from './worker-pool.ts'
 

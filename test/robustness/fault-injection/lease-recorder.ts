@@ -4,14 +4,15 @@
  * No record may overstate how long a lock was held. The clock is therefore read before a lease's
  * remaining time, and a release is recorded before it is called.
  */
+
 import { subscribe } from 'node:diagnostics_channel'
+import { MAX_CAPACITY } from '../../../src/contract.ts'
 import type { HoldfastEvents } from '../../../src/core/lease/events.ts'
 import type { LeaseLostError } from '../../../src/errors/errors.ts'
-import { MAX_CAPACITY } from '../../../src/contract.ts'
 import type { DetachedLease } from '../../../src/primitives/detached-lease.ts'
+import { hostNow } from '../../harness/clocks/host-clock.ts'
 import type { Mode, EventData, Recorder } from '../../harness/history/history.ts'
 import type { TokenHandover } from '../../harness/history/token-calls.ts'
-import { hostNow } from '../../harness/clocks/host-clock.ts'
 
 /** The parts of a lease, on one name or on several, that are used here. */
 export interface ObservedLease {

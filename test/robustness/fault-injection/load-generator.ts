@@ -2,6 +2,7 @@
  * Generates load in a worker. Each call acquires and releases a name that was never used. These
  * calls are counted but not recorded, because recording would cost more than the calls themselves.
  */
+
 import { hostNow, sleep } from '../../harness/clocks/host-clock.ts'
 import type { LockClient } from './workloads.ts'
 

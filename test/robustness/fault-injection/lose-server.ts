@@ -1,7 +1,7 @@
 /** Restarts and failovers that lose locks, with the records that `checkers/lock-delay.ts` needs. */
+
 import { hostNow, sleep } from '../../harness/clocks/host-clock.ts'
-import type { FaultContext, Victim } from './nemesis.ts'
-import { whileHolding } from './nemesis.ts'
+import { type FaultContext, type Victim, whileHolding } from './nemesis.ts'
 import type { WorkerPool } from './worker-pool.ts'
 import { allNames } from './workloads.ts'
 

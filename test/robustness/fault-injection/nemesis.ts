@@ -5,9 +5,11 @@
  * `inject` starts its fault once and then heals it, while the other workers contend for the
  * same names. The effect must be visible in the history, or the test proves nothing.
  */
-import type { History } from '../../harness/history/history.ts'
+
 import { sleep } from '../../harness/clocks/host-clock.ts'
-import type { WorkerPool, Worker } from './worker-pool.ts'
+import type { History } from '../../harness/history/history.ts'
+import { pick, type Random } from '../../harness/random.ts'
+import type { SectionOutcome } from './client.ts'
 import {
   crashedWhileHolding,
   crashedWhileWaiting,
@@ -16,9 +18,7 @@ import {
   wasPaused,
   wasStaleWriteRejected,
 } from './fault-effects.ts'
-import type { Random } from '../../harness/random.ts'
-import { pick } from '../../harness/random.ts'
-import type { SectionOutcome } from './client.ts'
+import type { WorkerPool, Worker } from './worker-pool.ts'
 import { allNames, exclusiveNames } from './workloads.ts'
 
 /** A prerequisite of a fault that not every server or machine meets. */

@@ -1,4 +1,5 @@
 /** The `overload` fault: ten times the load that the server can take, while locks are held. */
+
 import type { Fault } from './nemesis.ts'
 
 const FACTOR = 10

@@ -3,13 +3,13 @@
  * neither fencing tokens nor renewals. It runs in the test's process, so only server faults affect
  * it.
  */
+
 import { randomUUID } from 'node:crypto'
 import { Cluster, Redis } from 'ioredis'
 import { parseRedisUrl } from '../../../src/backends/redis/url.ts'
 import { eventually, hostNow, sleep } from '../../harness/clocks/host-clock.ts'
 import type { Event, EventData } from '../../harness/history/history.ts'
-import type { Random } from '../../harness/random.ts'
-import { pick } from '../../harness/random.ts'
+import { pick, type Random } from '../../harness/random.ts'
 import { EXCLUSIVE, getMarginMs } from './lease-recorder.ts'
 
 /** The name of the plain client in the history. */

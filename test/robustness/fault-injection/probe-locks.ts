@@ -1,4 +1,5 @@
 /** A worker's side of `handover-probe.ts`. */
+
 import { subscribe } from 'node:diagnostics_channel'
 import type { HoldfastEvents } from '../../../src/core/lease/events.ts'
 import type { Lease } from '../../../src/core/lease/lease.ts'

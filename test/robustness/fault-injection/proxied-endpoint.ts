@@ -1,6 +1,7 @@
 /** Puts proxies between a worker and its servers. */
-import type { Endpoint } from './worker-pool.ts'
+
 import { ProxyGroup } from '../../harness/proxies/tcp-proxy.ts'
+import type { Endpoint } from './worker-pool.ts'
 
 /** @param url - The URL of servers that the test has started on the loopback interface. */
 export async function createProxiedEndpoint(

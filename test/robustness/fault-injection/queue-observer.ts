@@ -1,8 +1,9 @@
 /** Polls the queues with `inspect`, as an operator would, and records their requests. */
+
 import type { ConnectOptions } from '../../../src/connect/config.ts'
-import { connectToUrl } from './connect-to-url.ts'
-import type { Observed } from '../../harness/history/history.ts'
 import { hostNow, sleep } from '../../harness/clocks/host-clock.ts'
+import type { Observed } from '../../harness/history/history.ts'
+import { connectToUrl } from './connect-to-url.ts'
 
 const EVERY_MS = 100
 

@@ -1,7 +1,7 @@
 /** The client of the registers in `register-server.ts`. */
+
 import { once } from 'node:events'
-import type { Socket } from 'node:net'
-import { connect } from 'node:net'
+import { connect, type Socket } from 'node:net'
 import { createInterface } from 'node:readline'
 import type { Accessor } from '../../harness/history/register.ts'
 

@@ -2,15 +2,14 @@
  * The registers that workers access under their locks: a fenced and an unfenced one for each name.
  * They live in the test's process, which no fault affects, and are served over a socket.
  */
+
 import { once } from 'node:events'
-import type { Server, Socket } from 'node:net'
-import { createServer } from 'node:net'
+import { createServer, type Server, type Socket } from 'node:net'
 import { basename } from 'node:path'
 import { createInterface } from 'node:readline'
-import type { Event } from '../../harness/history/history.ts'
-import { MemoryRecorder } from '../../harness/history/history.ts'
-import { Register } from '../../harness/history/register.ts'
 import { hostNow } from '../../harness/clocks/host-clock.ts'
+import { type Event, MemoryRecorder } from '../../harness/history/history.ts'
+import { Register } from '../../harness/history/register.ts'
 import type { RegisterRequest, RegisterReply } from './register-client.ts'
 
 interface Pair {

@@ -1,7 +1,7 @@
 /** The output of `npm run verify`: progress, a line for each test, and a verdict. */
+
 import type { PorcupineResult } from '../operations.ts'
-import type { TestResult, Verdict } from '../report.ts'
-import { combineVerdicts } from '../report.ts'
+import { combineVerdicts, type TestResult, type Verdict } from '../report.ts'
 import type { TestCase, VerifyOptions } from './verify.ts'
 
 /** An output sink. */

@@ -2,21 +2,25 @@
  * Runs one test: workers contend for locks while a fault is injected repeatedly. The checkers then
  * examine the whole history, including leftover requests.
  */
-import { connectToUrl } from './connect-to-url.ts'
+
+import { hostNow, until } from '../../harness/clocks/host-clock.ts'
 import type { CheckOptions } from '../../harness/history/checkers/index.ts'
-import type { Event, History, Violation } from '../../harness/history/history.ts'
-import { buildHistory } from '../../harness/history/history.ts'
+import {
+  buildHistory,
+  type Event,
+  type History,
+  type Violation,
+} from '../../harness/history/history.ts'
+import { WorkerExitedError } from '../../harness/processes/worker-process.ts'
+import { createRandom } from '../../harness/random.ts'
 import type { Stats, TestResult } from '../report.ts'
 import { formatTimeline } from '../timeline.ts'
 import { checkInThread } from './check-in-thread.ts'
-import { hostNow, until } from '../../harness/clocks/host-clock.ts'
-import type { Endpoint, WorkerClock } from './worker-pool.ts'
-import { WorkerPool, NO_PROGRESS_MESSAGE } from './worker-pool.ts'
-import type { Fault, Prerequisite } from './nemesis.ts'
+import { connectToUrl } from './connect-to-url.ts'
 import { wasActiveDuringFault } from './fault-effects.ts'
 import { probeHandovers } from './handover-probe.ts'
-import { WorkerExitedError } from '../../harness/processes/worker-process.ts'
-import { createRandom } from '../../harness/random.ts'
+import type { Fault, Prerequisite } from './nemesis.ts'
+import { type Endpoint, NO_PROGRESS_MESSAGE, type WorkerClock, WorkerPool } from './worker-pool.ts'
 import type { Workload } from './workloads.ts'
 
 /** A test environment: a kind of server and its faults. */

@@ -2,12 +2,12 @@
  * The `slow-replies` fault: the server answers every request of every worker, but late. Its delays
  * are relative to the request timeout, whereas those of `slow-network` are a fraction of a lease.
  */
+
 import { REQUEST_TIMEOUT_MS } from '../../../src/contract.ts'
 import { sleep } from '../../harness/clocks/host-clock.ts'
 import type { History } from '../../harness/history/history.ts'
 import { pick } from '../../harness/random.ts'
-import type { Fault, FaultContext } from './nemesis.ts'
-import { whileHolding } from './nemesis.ts'
+import { type Fault, type FaultContext, whileHolding } from './nemesis.ts'
 
 /** After this much silence, a client suspects that its connection is dead. */
 const SILENCE_THRESHOLD_MS = REQUEST_TIMEOUT_MS / 4

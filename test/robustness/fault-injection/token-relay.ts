@@ -2,13 +2,12 @@
  * Passes the tokens of detached leases between workers, like an application's job queue. The relay
  * runs in the test's process, which no fault affects.
  */
+
 import { once } from 'node:events'
-import type { Server, Socket } from 'node:net'
-import { connect, createServer } from 'node:net'
+import { connect, createServer, type Server, type Socket } from 'node:net'
 import { createInterface } from 'node:readline'
 import type { TokenHandover } from '../../harness/history/token-calls.ts'
-import type { Random } from '../../harness/random.ts'
-import { pick } from '../../harness/random.ts'
+import { pick, type Random } from '../../harness/random.ts'
 
 /** The share of tokens that are delivered twice, so that renewals and releases race. */
 const DUPLICATE_RATE = 0.3

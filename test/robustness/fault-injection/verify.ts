@@ -1,11 +1,10 @@
 /** Plans tests and runs them sequentially, skipping those that an earlier run completed. */
+
 import type { TestResult } from '../report.ts'
-import type { Fault } from './nemesis.ts'
-import { FAULTS } from './nemesis.ts'
 import { wasActiveDuringFault } from './fault-effects.ts'
+import { type Fault, FAULTS } from './nemesis.ts'
 import { OVERLOAD } from './overload.ts'
-import type { Environment, Deployment, TestOptions } from './run-test.ts'
-import { runTest } from './run-test.ts'
+import { type Deployment, type Environment, runTest, type TestOptions } from './run-test.ts'
 import { SLOW_REPLIES } from './slow-replies.ts'
 
 export interface VerifyOptions extends Pick<

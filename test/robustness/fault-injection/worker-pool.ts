@@ -2,25 +2,23 @@
  * The worker processes of a test, with one method for each fault, which is recorded in the
  * history. Each worker connects through its own proxy if the server allows that.
  */
+
 import { closeSync, existsSync, mkdtempSync, openSync, rmSync } from 'node:fs'
 import { tmpdir } from 'node:os'
 import { basename, join } from 'node:path'
 import type { ConnectOptions } from '../../../src/connect/config.ts'
-import type { Event, Fault } from '../../harness/history/history.ts'
-import { readEvents } from '../../harness/history/history.ts'
 import { eventually, hostNow, convertToHostTime } from '../../harness/clocks/host-clock.ts'
+import { type Event, type Fault, readEvents } from '../../harness/history/history.ts'
+import { SETUP_ENV, WorkerProcess } from '../../harness/processes/worker-process.ts'
+import type { Direction, FaultProxy } from '../../harness/proxies/tcp-proxy.ts'
+import { createRandom, pick, type Random } from '../../harness/random.ts'
+import type { Commands, SectionOutcome, ClientSetup } from './client.ts'
 import { ClockSteps } from './clock-steps.ts'
 import { PlainClient } from './plain-client.ts'
 import { QueueObserver } from './queue-observer.ts'
-import { SETUP_ENV, WorkerProcess } from '../../harness/processes/worker-process.ts'
-import type { Random } from '../../harness/random.ts'
-import { pick, createRandom } from '../../harness/random.ts'
 import { RegisterServer } from './register-server.ts'
 import { TokenRelay } from './token-relay.ts'
-import type { Direction, FaultProxy } from '../../harness/proxies/tcp-proxy.ts'
-import type { Commands, SectionOutcome, ClientSetup } from './client.ts'
-import type { Workload } from './workloads.ts'
-import { allNames, exclusiveNames } from './workloads.ts'
+import { allNames, exclusiveNames, type Workload } from './workloads.ts'
 
 /** A worker's connection to the server. */
 export interface Endpoint {

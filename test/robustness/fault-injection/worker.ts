@@ -1,5 +1,6 @@
 /** The program of a worker process that locks with this library. */
-import { connectToUrl } from './connect-to-url.ts'
+
 import { runClient } from './client.ts'
+import { connectToUrl } from './connect-to-url.ts'
 
 void runClient(({ url, options }) => connectToUrl(url, options))

@@ -5,25 +5,30 @@
  * paused between the two. The fenced register must then reject the write. Occasionally a worker
  * reuses a fencing token long after its release, as if it had been paused all that time.
  */
-import type { AcquireOptions, WaitOptions } from '../../../src/core/request/options.ts'
+
 import type { Lease } from '../../../src/core/lease/lease.ts'
-import type { Locks } from '../../../src/locks.ts'
+import type { AcquireOptions, WaitOptions } from '../../../src/core/request/options.ts'
 import type { JobContext } from '../../../src/jobs/types.ts'
-import type { Accessor } from '../../harness/history/register.ts'
-import type { TokenHandover, TokenCaller } from '../../harness/history/token-calls.ts'
-import { releaseByToken, renewByToken } from '../../harness/history/token-calls.ts'
+import type { Locks } from '../../../src/locks.ts'
 import { hostNow, sleep } from '../../harness/clocks/host-clock.ts'
-import type { Random } from '../../harness/random.ts'
-import { pick } from '../../harness/random.ts'
-import type { RegisterClient } from './register-client.ts'
-import type {
-  AcquireRequest,
-  Hold,
-  LockShape,
-  ObservedLease,
-  LeaseRecorder,
+import type { Accessor } from '../../harness/history/register.ts'
+import {
+  releaseByToken,
+  renewByToken,
+  type TokenCaller,
+  type TokenHandover,
+} from '../../harness/history/token-calls.ts'
+import { pick, type Random } from '../../harness/random.ts'
+import {
+  type AcquireRequest,
+  EXCLUSIVE,
+  getMarginMs,
+  type Hold,
+  type LeaseRecorder,
+  type LockShape,
+  type ObservedLease,
 } from './lease-recorder.ts'
-import { EXCLUSIVE, getMarginMs } from './lease-recorder.ts'
+import type { RegisterClient } from './register-client.ts'
 
 export const WORKLOADS = [
   'exclusive',

@@ -10,6 +10,7 @@
  * Exit codes: 0 if all properties hold and every rule is necessary, 1 otherwise, and 2 if TLC or
  * Java is missing.
  */
+
 import { spawnSync } from 'node:child_process'
 import {
   copyFileSync,

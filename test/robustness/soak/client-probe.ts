@@ -1,4 +1,5 @@
 /** Measures the resources of a client process from within. Requires `--expose-gc`. */
+
 import { readdirSync } from 'node:fs'
 import { Session } from 'node:inspector/promises'
 import { setImmediate } from 'node:timers/promises'

@@ -1,5 +1,4 @@
-import type { ChildProcess } from 'node:child_process'
-import { fork } from 'node:child_process'
+import { type ChildProcess, fork } from 'node:child_process'
 import { finished } from 'node:stream/promises'
 import { killOnExit } from '../../harness/processes/kill-on-exit.ts'
 import type { WorkerMessage, WorkerReplies, WorkerRequest } from './worker.ts'

@@ -13,13 +13,13 @@
  * Exit codes: 0 if the test passed; 1 after a leak, an unexpected error or overlapping holders; 2
  * if a server did not start; 64 for invalid arguments; 130 if interrupted.
  */
+
 import { parseDuration } from '../../../src/validation/duration.ts'
 import { parseScriptArgs } from '../../harness/processes/parse-script-args.ts'
 import { formatResult } from './report.ts'
 import type { SoakResult } from './result.ts'
 import { MIN_DURATION_MS, createSchedule } from './schedule.ts'
-import type { BackendName } from './servers.ts'
-import { BACKEND_NAMES } from './servers.ts'
+import { BACKEND_NAMES, type BackendName } from './servers.ts'
 import { soak } from './soak.ts'
 
 const MAX_RATE = 1000

@@ -1,4 +1,5 @@
 /** Formats the progress and the result of a soak test. */
+
 import type { Series, SoakResult } from './result.ts'
 import type { Comparison, Metric, Readings } from './verdict.ts'
 

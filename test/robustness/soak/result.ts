@@ -1,4 +1,5 @@
 /** The result of a soak test on one backend. */
+
 import type { BackendName } from './servers.ts'
 import type { Comparison, Readings, Sample } from './verdict.ts'
 

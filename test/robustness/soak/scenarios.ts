@@ -1,4 +1,5 @@
 /** The workload of the soak test. Each scenario exercises one way in which a client could leak. */
+
 import assert from 'node:assert/strict'
 import { setTimeout as sleep } from 'node:timers/promises'
 import type { HoldfastError, Locks } from '../../../src/index.ts'

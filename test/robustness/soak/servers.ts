@@ -1,10 +1,10 @@
 /** Starts the servers of the soak test, and reads what they store, without using holdfast. */
+
 import { resolveKeySpace } from '../../../src/backends/etcd/key-space.ts'
 import { Etcd } from '../../harness/servers/etcd.ts'
-import { RedisServer } from '../../harness/servers/redis.ts'
 import { sendCommand } from '../../harness/servers/redis-groups.ts'
-import type { Readings } from './verdict.ts'
-import { RETENTION_MS } from './verdict.ts'
+import { RedisServer } from '../../harness/servers/redis.ts'
+import { type Readings, RETENTION_MS } from './verdict.ts'
 
 export const BACKEND_NAMES = ['redis', 'etcd'] as const
 export type BackendName = (typeof BACKEND_NAMES)[number]

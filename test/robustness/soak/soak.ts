@@ -1,16 +1,20 @@
 /** Runs the soak test on one backend. */
+
 import { setTimeout as sleep } from 'node:timers/promises'
 import { getErrorMessage } from '../../../src/errors/error-info.ts'
 import { TcpProxy } from '../../harness/proxies/tcp-proxy.ts'
 import { ClientProcess } from './client-process.ts'
 import { formatGrowth, formatProgress } from './report.ts'
 import type { Series, SoakResult } from './result.ts'
-import type { Schedule } from './schedule.ts'
-import { SETTLE_MS } from './schedule.ts'
-import type { BackendName, Server } from './servers.ts'
-import { startServer } from './servers.ts'
-import type { Readings } from './verdict.ts'
-import { RETENTION_MS, compareWithBaseline, findOverlaps, findLeaks } from './verdict.ts'
+import { type Schedule, SETTLE_MS } from './schedule.ts'
+import { type BackendName, type Server, startServer } from './servers.ts'
+import {
+  compareWithBaseline,
+  findLeaks,
+  findOverlaps,
+  type Readings,
+  RETENTION_MS,
+} from './verdict.ts'
 
 /** A step that takes this much longer than planned has hung, even on a busy machine. */
 const HANG_TIMEOUT_MS = 5 * 60_000

@@ -1,4 +1,5 @@
 /** Decides whether a metric has grown during a soak test, and whether holders have overlapped. */
+
 import { TOMBSTONE_TTL_MS } from '../../../src/contract.ts'
 
 /**

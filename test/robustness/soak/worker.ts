@@ -1,10 +1,16 @@
 /** A client process of the soak test. It uses the built package, and lives for the whole run. */
+
 import { createRequire } from 'node:module'
 import { setTimeout as sleep } from 'node:timers/promises'
 import type * as Holdfast from '../../../src/index.ts'
 import { ClientProbe } from './client-probe.ts'
-import type { HoldOptions, ScenarioContext } from './scenarios.ts'
-import { OBSERVED_ELECTION, SCENARIOS, runLongQueue } from './scenarios.ts'
+import {
+  type HoldOptions,
+  OBSERVED_ELECTION,
+  runLongQueue,
+  type ScenarioContext,
+  SCENARIOS,
+} from './scenarios.ts'
 import type { Schedule } from './schedule.ts'
 import type { Hold, Readings } from './verdict.ts'
 

@@ -1,4 +1,5 @@
 /** The command `npm run verify`. `faults.proc.test.ts` has the faults. */
+
 import { execFile } from 'node:child_process'
 import { mkdtempSync, readFileSync, rmSync, writeFileSync } from 'node:fs'
 import { tmpdir } from 'node:os'

@@ -6,12 +6,12 @@
  * - `HOLDFAST_PLAIN_KEYS=1` tests the environments of `--plain-keys` instead.
  * - `HOLDFAST_REDIS_CLIENT=redis5` tests only Redis, through a client of that package.
  */
+
 import { resolve } from 'node:path'
+import { IS_MATRIX, SEED } from '../../harness/helpers/settings.ts'
 import { ENVIRONMENTS, PLAIN_KEYS_ENVIRONMENTS, isMissing } from '../environments/index.ts'
 import { createReporter } from '../fault-injection/reporter.ts'
-import type { AnyEnvironment } from '../fault-injection/verify.ts'
-import { verify } from '../fault-injection/verify.ts'
-import { IS_MATRIX, SEED } from '../../harness/helpers/settings.ts'
+import { type AnyEnvironment, verify } from '../fault-injection/verify.ts'
 import { expectValid } from './expect-valid.ts'
 
 const client = process.env['HOLDFAST_REDIS_CLIENT']

@@ -2,8 +2,8 @@ import { mkdtempSync, writeFileSync } from 'node:fs'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { expect } from 'vitest'
-import type { TestResult } from '../report.ts'
 import type { TestOptions } from '../fault-injection/run-test.ts'
+import type { TestResult } from '../report.ts'
 
 /**
  * Runs a fault test, and asserts that its guarantees held. The timing of a test cannot be

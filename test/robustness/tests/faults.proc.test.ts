@@ -2,10 +2,11 @@
  * Injects the faults of `npm run verify` on each backend, and checks every guarantee. On the slow
  * backends, `.ci/run` injects only a sample of them, and the matrix each one.
  */
+
 import { test, vi } from 'vitest'
+import { IS_MATRIX } from '../../harness/helpers/settings.ts'
 import { describePrerequisite } from '../environments/prerequisites.ts'
 import type { AnyEnvironment } from '../fault-injection/verify.ts'
-import { IS_MATRIX } from '../../harness/helpers/settings.ts'
 import { environments, expectValidUnderFault } from './environments.ts'
 
 // Tests mostly wait. Each has a server of its own, so some of them run at a time.

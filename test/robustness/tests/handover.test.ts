@@ -1,8 +1,7 @@
 import { expect, test } from 'vitest'
 import { handover } from '../../harness/history/checkers/handover.ts'
 import { check } from '../../harness/history/checkers/index.ts'
-import type { HistoryBuilder } from './history-builder.ts'
-import { createHistory } from './history-builder.ts'
+import { createHistory, type HistoryBuilder } from './history-builder.ts'
 
 const [PROMPT, POLLED] = [10, 250]
 

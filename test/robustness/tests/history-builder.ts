@@ -1,7 +1,13 @@
 /** Small histories for tests of the checkers. Each line adds events at given times. */
+
 import * as fc from 'fast-check'
-import type { Event, History, Mode, EventData } from '../../harness/history/history.ts'
-import { buildHistory } from '../../harness/history/history.ts'
+import {
+  buildHistory,
+  type Event,
+  type EventData,
+  type History,
+  type Mode,
+} from '../../harness/history/history.ts'
 
 export interface LockShape {
   readonly name?: string

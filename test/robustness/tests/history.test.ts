@@ -2,9 +2,9 @@ import { appendFileSync, mkdtempSync, rmSync } from 'node:fs'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { expect, onTestFinished, test } from 'vitest'
+import { exclusion } from '../../harness/history/checkers/exclusion.ts'
 import { FileRecorder, parseEvents, readEvents } from '../../harness/history/history.ts'
 import { formatTimeline } from '../timeline.ts'
-import { exclusion } from '../../harness/history/checkers/exclusion.ts'
 import { createHistory } from './history-builder.ts'
 
 test('the records of several processes are read in the order of time, without the last half line of a dead one', () => {

@@ -1,11 +1,10 @@
 /** An injected violation must be a real one, or a correct checker is blamed for missing it. */
+
 import { expect, test } from 'vitest'
 import { exclusion } from '../../harness/history/checkers/exclusion.ts'
-import type { Event } from '../../harness/history/history.ts'
-import { buildHistory } from '../../harness/history/history.ts'
+import { buildHistory, type Event } from '../../harness/history/history.ts'
 import { injectViolations } from '../inject-violations.ts'
-import type { HistoryBuilder } from './history-builder.ts'
-import { createHistory } from './history-builder.ts'
+import { createHistory, type HistoryBuilder } from './history-builder.ts'
 
 /** Holders `a` to `d` are granted the lock at 10, 20, 30 and 40, and hold it for 4 ms each. */
 function createHandovers(): HistoryBuilder {

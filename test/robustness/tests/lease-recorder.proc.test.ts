@@ -1,4 +1,5 @@
 /** The history must not claim that a holder relied on its lease for longer than it did. */
+
 import { expect, onTestFinished, test, vi } from 'vitest'
 import { realRuntime } from '../../../src/runtime/runtime.ts'
 import { LeaseRecorder } from '../fault-injection/lease-recorder.ts'

@@ -1,10 +1,9 @@
 /** Which calls the liveness checker times. */
+
 import { expect, test } from 'vitest'
-import type { LivenessOptions } from '../../harness/history/checkers/liveness.ts'
-import { liveness } from '../../harness/history/checkers/liveness.ts'
+import { liveness, type LivenessOptions } from '../../harness/history/checkers/liveness.ts'
 import { CaseCounter } from '../../harness/history/exemptions.ts'
-import type { HistoryBuilder } from './history-builder.ts'
-import { createHistory } from './history-builder.ts'
+import { createHistory, type HistoryBuilder } from './history-builder.ts'
 
 const HEALED_AT = 500
 const LIMITS = { acquireMs: 1000, grantNoticeMs: 10, releaseMs: 20, elapsedMs: 5 }

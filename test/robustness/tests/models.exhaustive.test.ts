@@ -1,4 +1,5 @@
 /** The protocols in TLA+, for `npm run test:matrix exhaustive`. They need Java, and pip for TLC. */
+
 import { execFile, spawnSync } from 'node:child_process'
 import { promisify } from 'node:util'
 import { expect, test } from 'vitest'

@@ -4,6 +4,7 @@
  * The server needs the machine's cores, so this file is a project of its own, which runs after all
  * other tests. Beside them, MongoDB takes seconds for a single write, which no client can hide.
  */
+
 import { test } from 'vitest'
 import { IS_MATRIX } from '../../harness/helpers/settings.ts'
 import { environments, expectValidUnderFault } from './environments.ts'

@@ -2,9 +2,11 @@
  * `npm run verify -- --plain-keys`. `.ci/run` injects one fault on one server, and the matrix row
  * `faults: plain keys` each fault on each topology, in `faults.proc.test.ts`.
  */
+
 import { resolve } from 'node:path'
 import { expect, test } from 'vitest'
 import { eventually, hostNow } from '../../harness/clocks/host-clock.ts'
+import { SEED } from '../../harness/helpers/settings.ts'
 import { withPlainKeys } from '../environments/plain-keys.ts'
 import { redis } from '../environments/redis.ts'
 import type { Fault } from '../fault-injection/nemesis.ts'
@@ -12,7 +14,6 @@ import { PLAIN_PROCESS } from '../fault-injection/plain-client.ts'
 import { runTest } from '../fault-injection/run-test.ts'
 import { toAnyEnvironment } from '../fault-injection/verify.ts'
 import { exclusiveNames } from '../fault-injection/workloads.ts'
-import { SEED } from '../../harness/helpers/settings.ts'
 import { expectValidUnderFault } from './environments.ts'
 
 test.concurrent('with plainKeys, workers and a plain client exclude each other', () =>

@@ -1,11 +1,16 @@
 /** Porcupine, a checker by other authors, beside our own. */
+
 import * as fc from 'fast-check'
 import { expect, test } from 'vitest'
 import { exclusion } from '../../harness/history/checkers/exclusion.ts'
 import type { History } from '../../harness/history/history.ts'
 import { toNdjson, toOperations, findNonLinearizable } from '../operations.ts'
-import type { HistoryBuilder } from './history-builder.ts'
-import { spans, createHistory, createHistoryFromSpans } from './history-builder.ts'
+import {
+  createHistory,
+  createHistoryFromSpans,
+  type HistoryBuilder,
+  spans,
+} from './history-builder.ts'
 
 const hasGo = findNonLinearizable('') !== undefined
 const rejected = (histories: readonly History[]) =>

@@ -2,17 +2,17 @@
  * The checkers of `npm run verify`, with every worker connected through a proxy. Four processes run
  * all workloads while holders are paused for longer than their leases.
  */
+
 import { resolve } from 'node:path'
 import { test } from 'vitest'
-import { FAULTS } from '../fault-injection/nemesis.ts'
-import type { Environment } from '../fault-injection/run-test.ts'
-import { runTest } from '../fault-injection/run-test.ts'
-import { WORKLOADS } from '../fault-injection/workloads.ts'
-import { DatabaseServer, POSTGRES, pgbouncer } from '../../harness/servers/database.ts'
 import { SEED, RUN_MULTIPLIER } from '../../harness/helpers/settings.ts'
+import { DatabaseServer, POSTGRES, pgbouncer } from '../../harness/servers/database.ts'
 import { Etcd, startGrpcProxy } from '../../harness/servers/etcd.ts'
 import { startSingleNodeCluster } from '../../harness/servers/redis-groups.ts'
 import { isTwemproxyMissing, startTwemproxy } from '../../harness/servers/twemproxy.ts'
+import { FAULTS } from '../fault-injection/nemesis.ts'
+import { type Environment, runTest } from '../fault-injection/run-test.ts'
+import { WORKLOADS } from '../fault-injection/workloads.ts'
 import { expectValid } from './expect-valid.ts'
 
 interface Server {

@@ -2,6 +2,7 @@
  * The program of a worker that gives holdfast a client of its own. Its argument is the name under
  * which the client's package is installed.
  */
+
 import type * as IoRedis from 'ioredis'
 import type * as NodeRedis from 'redis'
 import { connect } from '../../../src/index.ts'

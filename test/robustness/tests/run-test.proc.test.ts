@@ -1,4 +1,5 @@
 /** Fault tests that must be invalid, because the worker is a mutant, or must have no verdict. */
+
 import {
   cpSync,
   existsSync,
@@ -10,20 +11,16 @@ import {
 } from 'node:fs'
 import { tmpdir } from 'node:os'
 import { dirname, join, resolve } from 'node:path'
-import { describe, expect, test } from 'vitest'
-import type { TestContext } from 'vitest'
+import { describe, expect, test, type TestContext } from 'vitest'
 import { connect } from '../../../src/index.ts'
 import type { Event } from '../../harness/history/history.ts'
-import type { TestResult } from '../report.ts'
-import { combineVerdicts } from '../report.ts'
 import { etcd } from '../environments/etcd.ts'
 import { file } from '../environments/file.ts'
 import { redis } from '../environments/redis.ts'
-import type { Environment } from '../fault-injection/run-test.ts'
-import { runTest } from '../fault-injection/run-test.ts'
-import type { VerifyOptions } from '../fault-injection/verify.ts'
-import { toAnyEnvironment, verify } from '../fault-injection/verify.ts'
+import { type Environment, runTest } from '../fault-injection/run-test.ts'
+import { toAnyEnvironment, verify, type VerifyOptions } from '../fault-injection/verify.ts'
 import { exclusiveNames } from '../fault-injection/workloads.ts'
+import { combineVerdicts, type TestResult } from '../report.ts'
 import { expectValid } from './expect-valid.ts'
 
 const WORKER = resolve('test/robustness/dist/worker.js')

@@ -1,8 +1,14 @@
 /** The verdict of `npm run soak`. */
+
 import { describe, expect, test } from 'vitest'
 import { createSchedule } from '../soak/schedule.ts'
-import type { Hold, Metric } from '../soak/verdict.ts'
-import { compareWithBaseline, findOverlaps, findLeaks } from '../soak/verdict.ts'
+import {
+  compareWithBaseline,
+  findLeaks,
+  findOverlaps,
+  type Hold,
+  type Metric,
+} from '../soak/verdict.ts'
 
 /** Fewer than one client acquires in a cycle of the default run. */
 const LOCKS_PER_CYCLE = 1000

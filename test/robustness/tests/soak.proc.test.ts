@@ -1,4 +1,5 @@
 /** The command `npm run soak`. */
+
 import { execFile } from 'node:child_process'
 import { promisify } from 'node:util'
 import { expect, test } from 'vitest'

@@ -2,12 +2,13 @@
  * The requests of a simulated store that batches. Besides the faults of the wire, a batch of writes
  * can skip locked documents, be rolled back, or fail after some of its writes.
  */
-import type { BatchTransport } from '../../../src/store/batch.ts'
-import { withReplyTimeout } from '../../../src/store/request-tracker.ts'
-import type { Store, WriteRequest } from '../../../src/store/store.ts'
+
 import { BackendError } from '../../../src/errors/errors.ts'
 import type { Runtime } from '../../../src/runtime/runtime.ts'
 import { StallAwareTimerQueue } from '../../../src/runtime/timeout-clock.ts'
+import type { BatchTransport } from '../../../src/store/batch.ts'
+import { withReplyTimeout } from '../../../src/store/request-tracker.ts'
+import type { Store, WriteRequest } from '../../../src/store/store.ts'
 import type { Library } from '../library.ts'
 import type { MessageKind } from '../plan.ts'
 import type { Random } from '../random.ts'

@@ -1,4 +1,5 @@
 /** Mutants of the CAS backend: deliberate bugs that the checkers must detect. */
+
 import type { Mutant } from '../mutant.ts'
 
 const file = 'store/queue-document.ts'

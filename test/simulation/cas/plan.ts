@@ -2,6 +2,7 @@
  * Generates a CAS store's plan from a seed: a single-server plan whose messages are reads and
  * writes.
  */
+
 import { generateSingleServerPlan, withClockJumps } from '../memory/plan.ts'
 import type { Plan, TimeAllowance } from '../plan.ts'
 

@@ -2,6 +2,7 @@
  * Works out the local dates of a job that runs at most daily. It uses only `Intl`, so a bug in the
  * library's calendar cannot excuse itself. A date is a number of days since 1970.
  */
+
 import { DAY_MS, HOUR_MS, MINUTE_MS } from '../../../src/util/time-units.ts'
 
 /** Each offset of a zone and each time of day in a plan is a multiple of this. */

@@ -8,13 +8,13 @@
  * As in occurrences.ts, a run must respect all that was stored before it acquired the lock. A run
  * is required only of a replica that has been up for long enough, without any network fault.
  */
+
 import { DAY_MS, MINUTE_MS } from '../../../src/util/time-units.ts'
 import type { CaseCounter } from '../../harness/history/exemptions.ts'
 import type { Violation } from '../../harness/history/history.ts'
 import { formatDate, LocalCalendar } from './calendar.ts'
 import type { Call, DailyHistory, Replica, Run, Span, StoredAttempt } from './history.ts'
-import type { DailyPlan } from './plan.ts'
-import { MAX_SKEW_MS } from './plan.ts'
+import { type DailyPlan, MAX_SKEW_MS } from './plan.ts'
 
 /** The difference between two clocks, the resolution of a TTL, and the delay of a message. */
 const ERROR_MS = 2 * MAX_SKEW_MS + 1000 + 3000

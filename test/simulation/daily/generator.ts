@@ -2,13 +2,13 @@
  * Generates several days in the life of a daily job: deploys that change its time zone, removals,
  * triggers, crashes and network faults. Most steps are close to an occurrence.
  */
+
 import { DAY_MS, HOUR_MS, MINUTE_MS } from '../../../src/util/time-units.ts'
 import { generateSingleServerPlan } from '../memory/plan.ts'
 import type { Plan } from '../plan.ts'
 import { Random } from '../random.ts'
 import { LocalCalendar, QUARTER_HOUR_MS } from './calendar.ts'
-import type { DailyPlan, Step } from './plan.ts'
-import { MAX_RUN_MS } from './plan.ts'
+import { type DailyPlan, MAX_RUN_MS, type Step } from './plan.ts'
 
 /** This process never starts the job. */
 const OPERATOR = 'operator'

@@ -1,4 +1,5 @@
 /** What has happened in a schedule of a daily job. Times are Unix milliseconds. */
+
 import type { JobContext } from '../../../src/jobs/types.ts'
 
 export interface Span {

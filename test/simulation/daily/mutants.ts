@@ -1,4 +1,5 @@
 /** Bugs in removals, changes of zone, reruns and `jobConcurrency`. */
+
 import type { Mutant } from '../mutant.ts'
 
 const COORDINATOR = 'jobs/coordinator.ts'

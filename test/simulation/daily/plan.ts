@@ -1,4 +1,5 @@
 /** Describes one schedule of a daily job. It is plain data, so it can be shrunk. */
+
 import type { DailySchedule } from './calendar.ts'
 
 /** Times are Unix milliseconds. */

@@ -2,21 +2,19 @@
  * Runs a plan of a daily job: real clients on one backend in memory. The simulated servers record
  * and check each message, which would take too long for days of polls.
  */
+
 import type { Backend, Command } from '../../../src/contract.ts'
 import type { Job, JobContext } from '../../../src/jobs/types.ts'
 import type { Locks } from '../../../src/locks.ts'
-import type { SimulatedRuntime } from '../../../src/testing/simulated.ts'
-import { SimulatedTime } from '../../../src/testing/simulated.ts'
+import { type SimulatedRuntime, SimulatedTime } from '../../../src/testing/simulated.ts'
 import { MINUTE_MS } from '../../../src/util/time-units.ts'
 import { createBackendView } from '../../harness/helpers/backend-view.ts'
-import type { Fault } from '../../harness/proxies/faulty-backend.ts'
-import { createFaultyBackend } from '../../harness/proxies/faulty-backend.ts'
+import { createFaultyBackend, type Fault } from '../../harness/proxies/faulty-backend.ts'
 import type { Library } from '../library.ts'
 import { Random } from '../random.ts'
 import { LocalCalendar } from './calendar.ts'
 import type { Call, DailyHistory, Replica } from './history.ts'
-import type { DailyPlan, Step } from './plan.ts'
-import { MAX_RUN_MS, MAX_SKEW_MS } from './plan.ts'
+import { type DailyPlan, MAX_RUN_MS, MAX_SKEW_MS, type Step } from './plan.ts'
 
 const STREAM_ID = 14_001
 const JOB = 'daily'

@@ -3,6 +3,7 @@
  * an empty value, and holds the lock as soon as that key is the oldest in its queue. Their holds
  * are part of the history, so all checkers apply to them.
  */
+
 import { KeyLayout } from '../../../src/backends/etcd/queue/keys.ts'
 import type { Recorder } from '../../harness/history/history.ts'
 import type { KeyValueStore } from './key-value-store.ts'

@@ -3,14 +3,16 @@
  * range requests, and reports the changes since a revision. Fields that the backend omits take
  * their defaults.
  */
+
 import { GRPC_STATUS } from '../../../src/backends/etcd/grpc/errors.ts'
-import type { Message, MessageInit } from '../../../src/backends/etcd/grpc/rpc.ts'
 import {
-  SORT_TARGET,
-  EVENT_TYPE,
   COMPARE_RESULT,
   COMPARE_TARGET,
+  EVENT_TYPE,
+  type Message,
+  type MessageInit,
   SORT_ORDER,
+  SORT_TARGET,
 } from '../../../src/backends/etcd/grpc/rpc.ts'
 
 const NO_BYTES = Buffer.alloc(0)

@@ -6,6 +6,7 @@
  * - `lease-revocation`: a client never revokes a lease that has served more than one request. A
  *   violation of the first rule can then only delay a lock.
  */
+
 import type { Message } from '../../../src/backends/etcd/grpc/rpc.ts'
 import type { Violation } from '../../harness/history/history.ts'
 import type { KeyValueStore } from './key-value-store.ts'

@@ -2,6 +2,7 @@
  * One member of an etcd cluster: its reachability, its connections, and the clock on which it
  * expires leases as the leader.
  */
+
 import type { SimulatedRuntime } from '../../../src/testing/simulated.ts'
 import type { RemoteNode } from '../wire.ts'
 

@@ -1,4 +1,5 @@
 /** Mutants of the core and the queue: deliberate bugs that the checkers must detect. */
+
 import { REGISTER_PATH } from '../library.ts'
 import type { Mutant } from '../mutant.ts'
 

@@ -1,6 +1,14 @@
 /** Generates a single-server plan from a seed. */
-import type { FaultPlan, Network, Plan, ProcessPlan } from '../plan.ts'
-import { DRIFT, generateProcess, isEverSuspended } from '../plan.ts'
+
+import {
+  DRIFT,
+  type FaultPlan,
+  generateProcess,
+  isEverSuspended,
+  type Network,
+  type Plan,
+  type ProcessPlan,
+} from '../plan.ts'
 import { Random } from '../random.ts'
 
 type FaultProfile = Readonly<

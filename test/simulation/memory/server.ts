@@ -2,21 +2,25 @@
  * A schedule's single server, and the observer that records it. The server is a memory backend with
  * its own clock, which may jump like a real server's.
  */
-import type { Backend, Command, BackendEvent } from '../../../src/contract.ts'
+
 import { getQueueName } from '../../../src/command.ts'
+import type { Backend, Command, BackendEvent } from '../../../src/contract.ts'
 import type { ClockReading } from '../../../src/queue/lock-table.ts'
 import type { SimulatedRuntime } from '../../../src/testing/simulated.ts'
-import type { Recorder } from '../../harness/history/history.ts'
 import { executeSingle, listAllQueues } from '../../harness/helpers/commands.ts'
-import { Observer, observeSnapshot } from '../observer.ts'
+import type { Recorder } from '../../harness/history/history.ts'
 import type { Library } from '../library.ts'
-import type { RemoteBackend } from '../link.ts'
-import { SimulatedLink } from '../link.ts'
+import { type RemoteBackend, SimulatedLink } from '../link.ts'
+import { Observer, observeSnapshot } from '../observer.ts'
 import type { MemoryPlan, ServerFault } from '../plan.ts'
-import type { ClientContext, Exemption, SimulatedServer, ClientConnection } from '../server.ts'
-import { SubscriptionCounter } from '../server.ts'
-import type { World } from '../wire.ts'
-import { Wire } from '../wire.ts'
+import {
+  type ClientConnection,
+  type ClientContext,
+  type Exemption,
+  type SimulatedServer,
+  SubscriptionCounter,
+} from '../server.ts'
+import { Wire, type World } from '../wire.ts'
 
 export class MemoryServer implements SimulatedServer, RemoteBackend {
   readonly label = 'the coordinator'

@@ -8,9 +8,16 @@
  *
  * `call-order` checks the order of the served calls, and `liveness` that every call ends.
  */
+
 import type { CaseCounter } from '../../harness/history/exemptions.ts'
-import type { History, Hold, Invoked, Violation } from '../../harness/history/history.ts'
-import { evidence, groupBy } from '../../harness/history/history.ts'
+import {
+  evidence,
+  groupBy,
+  type History,
+  type Hold,
+  type Invoked,
+  type Violation,
+} from '../../harness/history/history.ts'
 import { DRIFT } from '../plan.ts'
 
 /** The code with which a worker records the abort of its signal. */

@@ -1,4 +1,5 @@
 /** Bugs in the admission control of an overloaded lock. */
+
 import type { Mutant } from '../mutant.ts'
 
 const ADMISSION = 'core/wait/admission-control.ts'

@@ -3,8 +3,8 @@
  * in a row. The overload then ends, and the clients go on. Servers and faults are those of the swarm
  * plans.
  */
-import type { FaultPlan, Plan, ProcessPlan, TaskPlan } from '../plan.ts'
-import { DRIFT } from '../plan.ts'
+
+import { DRIFT, type FaultPlan, type Plan, type ProcessPlan, type TaskPlan } from '../plan.ts'
 import { Random } from '../random.ts'
 import { chooseFaultKinds, generateFaults } from '../swarm/faults.ts'
 import { CALM_START_MS, RELIABLE } from '../swarm/plan.ts'

@@ -8,10 +8,19 @@
  * - `lost-lease-notice`: a holder that can reach the new server soon finds its lock missing.
  * - `needless-delay`: a client reports each new server at most once, and no other server.
  */
+
 import type { Backend, BackendEvent, NewServerEvent } from '../../../src/contract.ts'
 import type { CaseCounter, Reasons } from '../../harness/history/exemptions.ts'
-import type { Granted, History, Hold, Violation } from '../../harness/history/history.ts'
-import { evidence, getEndedAt, groupBy, requestKey } from '../../harness/history/history.ts'
+import {
+  evidence,
+  getEndedAt,
+  type Granted,
+  groupBy,
+  type History,
+  type Hold,
+  requestKey,
+  type Violation,
+} from '../../harness/history/history.ts'
 import { DRIFT } from '../plan.ts'
 import type { World } from '../wire.ts'
 

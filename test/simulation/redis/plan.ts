@@ -1,11 +1,18 @@
 /** Generates swarm plans for Redis. */
+
 import { generateSingleServerPlan } from '../memory/plan.ts'
-import type { FaultPlan, Plan, ProcessPlan, TaskPlan, TimeAllowance, TimedFault } from '../plan.ts'
-import { DRIFT } from '../plan.ts'
+import {
+  DRIFT,
+  type FaultPlan,
+  type Plan,
+  type ProcessPlan,
+  type TaskPlan,
+  type TimeAllowance,
+  type TimedFault,
+} from '../plan.ts'
 import { Random } from '../random.ts'
 import { generateSwarmPlan } from '../swarm/plan.ts'
-import type { Swarm, SwarmServer } from '../swarm/swarm.ts'
-import { drawMs, hasJobs } from '../swarm/swarm.ts'
+import { drawMs, hasJobs, type Swarm, type SwarmServer } from '../swarm/swarm.ts'
 import { generateTask } from '../swarm/tasks.ts'
 
 /** The backend's timeout of WAIT. */

@@ -1,14 +1,12 @@
 /** The modes of `npm run simulate` that use all cores. Each returns whether it has passed. */
+
 import { SOURCE_DIR } from '../library.ts'
-import type { ModelName } from '../models.ts'
-import { MODELS } from '../models.ts'
-import type { Mutant } from '../mutant.ts'
-import { withMutatedSources } from '../mutant.ts'
+import { type ModelName, MODELS } from '../models.ts'
+import { type Mutant, withMutatedSources } from '../mutant.ts'
 import { formatCoverage } from './coverage.ts'
 import { formatCost, formatGroup, formatSummary, formatTotals, hasPassed } from './report.ts'
 import { runConcurrently, Runner } from './runner.ts'
-import type { ScanOptions } from './scan.ts'
-import { Scan } from './scan.ts'
+import { Scan, type ScanOptions } from './scan.ts'
 
 type Options = Omit<ScanOptions, 'sourceDir' | 'onNewGroup'>
 

@@ -2,6 +2,7 @@
  * Line coverage from V8's block counters. Only lines inside functions count, because an import
  * alone runs the others. Node strips types without moving any code, so no source map is needed.
  */
+
 import { readdirSync, readFileSync } from 'node:fs'
 import type { Profiler } from 'node:inspector'
 import { Session } from 'node:inspector/promises'

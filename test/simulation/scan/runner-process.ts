@@ -1,4 +1,5 @@
 /** The child process of a `Runner`. Its arguments are the folder of the sources, and a flag. */
+
 import { readFileSync } from 'node:fs'
 import { setImmediate } from 'node:timers/promises'
 import { registerKnobHook } from '../knob-hook.ts'

@@ -1,5 +1,4 @@
-import type { ChildProcess } from 'node:child_process'
-import { fork } from 'node:child_process'
+import { type ChildProcess, fork } from 'node:child_process'
 import type { CaseCounts } from '../../harness/history/exemptions.ts'
 import type { EffectCounts } from '../fault-effects.ts'
 import type { ModelName } from '../models.ts'

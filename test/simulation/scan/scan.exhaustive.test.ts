@@ -1,4 +1,5 @@
 /** Scans of broken sources. They start many processes, so only the row `exhaustive` runs them. */
+
 import { spawn } from 'node:child_process'
 import { once } from 'node:events'
 import { existsSync, mkdtempSync, readdirSync, readFileSync, rmSync, writeFileSync } from 'node:fs'
@@ -6,12 +7,11 @@ import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { text as readText } from 'node:stream/consumers'
 import { expect, onTestFinished, test, vi } from 'vitest'
-import { simulate, SIMULATE_ARGS } from '../simulate.ts'
 import { SOURCE_DIR } from '../library.ts'
 import { withMutatedSources } from '../mutant.ts'
+import { simulate, SIMULATE_ARGS } from '../simulate.ts'
 import { formatSummary, hasPassed } from './report.ts'
-import type { ScanOptions } from './scan.ts'
-import { Scan } from './scan.ts'
+import { Scan, type ScanOptions } from './scan.ts'
 
 /** Calls `work` with sources in which each new client runs `code`. */
 function withBug<T>(code: string, work: (sourceDir: string) => Promise<T>): Promise<T> {

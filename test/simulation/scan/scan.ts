@@ -1,13 +1,15 @@
 import { randomInt } from 'node:crypto'
 import { CaseCounter } from '../../harness/history/exemptions.ts'
-import type { EffectCounts } from '../fault-effects.ts'
-import { addEffects, createRequiredCounts } from '../fault-effects.ts'
-import type { ModelName } from '../models.ts'
-import { MODELS } from '../models.ts'
-import type { Coverage } from './coverage.ts'
-import { addCoverage } from './coverage.ts'
-import type { Failure, ScheduleId, ScheduleOutcome } from './runner.ts'
-import { runConcurrently, Runner } from './runner.ts'
+import { addEffects, createRequiredCounts, type EffectCounts } from '../fault-effects.ts'
+import { type ModelName, MODELS } from '../models.ts'
+import { addCoverage, type Coverage } from './coverage.ts'
+import {
+  type Failure,
+  runConcurrently,
+  Runner,
+  type ScheduleId,
+  type ScheduleOutcome,
+} from './runner.ts'
 import { isMinor } from './severity.ts'
 import { SizeTable } from './size-table.ts'
 

@@ -7,6 +7,7 @@
  * new checker. A missed occurrence and a request that never expires count as hangs: they are the
  * only signs of a scheduler that sleeps forever, and of a lock that stays blocked.
  */
+
 import type { Failure } from './runner.ts'
 
 /** These find only delays, needless errors, a wrong order or waste. */

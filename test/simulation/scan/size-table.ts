@@ -1,5 +1,4 @@
-import type { Dimension, Sizes } from '../sizes.ts'
-import { LARGE_SIZES, recordSize } from '../sizes.ts'
+import { type Dimension, LARGE_SIZES, recordSize, type Sizes } from '../sizes.ts'
 
 const DIMENSIONS = Object.keys(LARGE_SIZES) as Dimension[]
 

@@ -1,9 +1,9 @@
 /** Generates the faults of a swarm plan: few kinds, several of each, and often aimed. */
+
 import { generateFault } from '../memory/plan.ts'
 import type { Aim, FaultPlan, MessageFault, ProcessPlan, TimedFault } from '../plan.ts'
 import type { Random } from '../random.ts'
-import type { Swarm, SwarmServer } from './swarm.ts'
-import { drawMs, hasJobs } from './swarm.ts'
+import { drawMs, hasJobs, type Swarm, type SwarmServer } from './swarm.ts'
 
 /** The faults that all servers have. A repeated kind is chosen more often. */
 const COMMON_KINDS = ['pause', 'crash', 'partition', 'evict', 'evict', 'close', 'jump', 'sleep']

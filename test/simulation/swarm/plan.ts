@@ -3,13 +3,12 @@
  * suppress each other, so a plan with all of them misses bugs: a busy queue is never empty, and a
  * crashed process sends no late message. See Groce et al., "Swarm Testing" (ISSTA 2012).
  */
-import type { Plan, ProcessPlan } from '../plan.ts'
-import { DRIFT } from '../plan.ts'
+
+import { DRIFT, type Plan, type ProcessPlan } from '../plan.ts'
 import { Random } from '../random.ts'
 import { chooseFaultKinds, generateFaults } from './faults.ts'
 import { withRemovals } from './removals.ts'
-import type { Swarm, SwarmServer } from './swarm.ts'
-import { uses } from './swarm.ts'
+import { type Swarm, type SwarmServer, uses } from './swarm.ts'
 import {
   chooseWorkloads,
   generateOperations,

@@ -1,4 +1,5 @@
 /** Lets the replicas of a started job, and its operator, remove that job. */
+
 import type { Plan, TaskPlan } from '../plan.ts'
 import { Random } from '../random.ts'
 

@@ -1,10 +1,10 @@
 /** The servers of swarm plans. */
+
 import { generateCasPlan } from '../cas/plan.ts'
 import { generateEtcdPlan, generateMemberFault } from '../etcd/plan.ts'
 import { generateSingleServerPlan } from '../memory/plan.ts'
 import { withSlowLinks } from './slow-link.ts'
-import type { SwarmServer } from './swarm.ts'
-import { drawMs } from './swarm.ts'
+import { drawMs, type SwarmServer } from './swarm.ts'
 
 export const SWARM_MEMORY: SwarmServer = {
   generateBasePlan: generateSingleServerPlan,

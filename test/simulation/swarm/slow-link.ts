@@ -2,6 +2,7 @@
  * Slows one direction of the links to a CAS store for many messages in a row. A client's timers
  * then fire in the middle of its rounds, and it cannot discard a slow read as an outlier.
  */
+
 import { getStoreAllowance } from '../cas/plan.ts'
 import type { MessageFault, Plan, TaskPlan } from '../plan.ts'
 import { Random } from '../random.ts'

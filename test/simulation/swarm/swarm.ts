@@ -1,4 +1,5 @@
 /** What the generators of one swarm plan share, and what they need to know about a server. */
+
 import type { MessageKind, Plan, TimedFault } from '../plan.ts'
 import type { Random } from '../random.ts'
 

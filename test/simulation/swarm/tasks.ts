@@ -1,11 +1,10 @@
 /** Generates the tasks of a swarm plan. */
+
 import { toDetached } from '../detached.ts'
 import { STARTED_JOB } from '../occurrences.ts'
-import type { Operation, TaskPlan } from '../plan.ts'
-import { CAPACITY } from '../plan.ts'
+import { CAPACITY, type Operation, type TaskPlan } from '../plan.ts'
 import type { Random } from '../random.ts'
-import type { Swarm } from './swarm.ts'
-import { drawMs, uses } from './swarm.ts'
+import { drawMs, type Swarm, uses } from './swarm.ts'
 
 /** Each workload turns a task for a mutex into one of its own. */
 const WORKLOADS: Readonly<Record<string, (task: TaskPlan, swarm: Swarm) => TaskPlan>> = {

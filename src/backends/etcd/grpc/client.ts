@@ -5,29 +5,28 @@
  * The client never retries a call that got no reply. The member may have applied it, so the caller
  * decides.
  */
-import type { ConnectionActivity } from '../../../contract.ts'
-import { BackendError } from '../../../errors/errors.ts'
+
 import { connectToFirst } from '../../../backend-kit/connection/connect-to-first.ts'
 import { connectToHost } from '../../../backend-kit/connection/connect-to-host.ts'
-import { closedError } from '../../../backend-kit/errors.ts'
-import { isPermanentConnectionError } from '../../../backend-kit/error-mapping.ts'
 import { ConnectionManager } from '../../../backend-kit/connection/connection-manager.ts'
 import type { LookupTracker } from '../../../backend-kit/connection/lookup-tracker.ts'
+import { isPermanentConnectionError } from '../../../backend-kit/error-mapping.ts'
+import { closedError } from '../../../backend-kit/errors.ts'
+import type { ConnectionActivity } from '../../../contract.ts'
 import { getErrorMessage } from '../../../errors/error-info.ts'
-import type { HostResolver } from '../../../runtime/dns.ts'
-import { resolveHost } from '../../../runtime/dns.ts'
-import type { Runtime } from '../../../runtime/runtime.ts'
-import { realRuntime, sleepFor } from '../../../runtime/runtime.ts'
+import { BackendError } from '../../../errors/errors.ts'
 import type { Log } from '../../../log/log.ts'
+import { type HostResolver, resolveHost } from '../../../runtime/dns.ts'
+import { realRuntime, type Runtime, sleepFor } from '../../../runtime/runtime.ts'
 import { assertOneCluster, readRaftTerm } from './cluster-id.ts'
-import type {
-  Connection,
-  WatchListener,
-  EtcdConnectionFactory,
-  TlsOptions,
-  WatchStream,
+import {
+  type Connection,
+  type EtcdConnectionFactory,
+  openConnection,
+  type TlsOptions,
+  type WatchListener,
+  type WatchStream,
 } from './connection.ts'
-import { openConnection } from './connection.ts'
 import { Endpoint } from './endpoint.ts'
 import {
   EtcdError,

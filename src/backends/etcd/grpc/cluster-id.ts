@@ -1,4 +1,5 @@
 /** Detects a URL whose members belong to different clusters. */
+
 import { BackendError } from '../../../errors/errors.ts'
 import type { Runtime } from '../../../runtime/runtime.ts'
 import type { Connection } from './connection.ts'

@@ -4,20 +4,29 @@
  *
  * It sends no HTTP/2 pings, because etcd closes connections that ping too often.
  */
-import type {
-  ClientHttp2Session,
-  ClientHttp2Stream,
-  IncomingHttpHeaders,
-  SecureClientSessionOptions,
+
+import {
+  type ClientHttp2Session,
+  type ClientHttp2Stream,
+  connect,
+  constants,
+  type IncomingHttpHeaders,
+  type SecureClientSessionOptions,
 } from 'node:http2'
-import { connect, constants } from 'node:http2'
 // Unlike `decodeURIComponent`, it accepts invalid escapes, as the gRPC specification requires.
 import { unescape } from 'node:querystring'
-import { createFixedLookup } from '../../../runtime/dns.ts'
 import { SERVER_SOCKET_OPTIONS } from '../../../backend-kit/connection/connection-manager.ts'
+import { createFixedLookup } from '../../../runtime/dns.ts'
 import { EtcdError, GRPC_STATUS, grpcStatusToError } from './errors.ts'
-import type { Method, RpcRequest, RpcResponse } from './rpc.ts'
-import { FRAME_HEADER_BYTES, decodeResponse, encodeFrame, createHeaders } from './rpc.ts'
+import {
+  createHeaders,
+  decodeResponse,
+  encodeFrame,
+  FRAME_HEADER_BYTES,
+  type Method,
+  type RpcRequest,
+  type RpcResponse,
+} from './rpc.ts'
 
 /** The TLS options of a connection, as in `node:tls`. */
 export type TlsOptions = Pick<

@@ -1,6 +1,7 @@
 /** One host and port of an etcd URL. Its name may resolve to several members. */
-import type { HostResolver } from '../../../runtime/dns.ts'
+
 import type { LookupTracker } from '../../../backend-kit/connection/lookup-tracker.ts'
+import type { HostResolver } from '../../../runtime/dns.ts'
 
 export class Endpoint {
   /** `http://host:port` or `https://host:port`. */

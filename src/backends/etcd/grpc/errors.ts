@@ -1,9 +1,8 @@
 /** etcd's gRPC errors, and their mapping to `BackendError`. */
+
+import { type ErrorRule, toBackendError } from '../../../backend-kit/error-mapping.ts'
+import { ConnectionError, type ConnectionProblem } from '../../../backend-kit/errors.ts'
 import { BackendError } from '../../../errors/errors.ts'
-import type { ErrorRule } from '../../../backend-kit/error-mapping.ts'
-import { toBackendError } from '../../../backend-kit/error-mapping.ts'
-import type { ConnectionProblem } from '../../../backend-kit/errors.ts'
-import { ConnectionError } from '../../../backend-kit/errors.ts'
 import { resolveKeySpace } from '../key-space.ts'
 
 /** https://grpc.io/docs/guides/status-codes/ */

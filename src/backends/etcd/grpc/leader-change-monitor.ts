@@ -6,6 +6,7 @@
  * and these replies carry the new Raft term. There may be no other calls, as in a process that has
  * just started, so the monitor probes a member that is silent.
  */
+
 import { BackendError } from '../../../errors/errors.ts'
 import type { Runtime } from '../../../runtime/runtime.ts'
 import { isLeaderMissing } from './errors.ts'

@@ -5,6 +5,7 @@
  * When many clients log in at once, each repeated login therefore slows down all others. So a
  * client waits for its login as long as the member replies to a probe that needs no login.
  */
+
 import type { PendingOperation } from '../../../contract.ts'
 import type { Runtime, Timer } from '../../../runtime/runtime.ts'
 import { readHeader } from './cluster-id.ts'

@@ -1,4 +1,5 @@
 /** The methods of etcd's gRPC API, and their messages. `proto/etcd.proto` has the fields. */
+
 import { BinaryWriter } from '@bufbuild/protobuf/wire'
 import * as generated from './proto/etcd_pb.ts'
 

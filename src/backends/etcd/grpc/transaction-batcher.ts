@@ -6,6 +6,7 @@
  * acquires for the same lock must therefore never share a batch: both would see an empty queue, and
  * both would be granted.
  */
+
 import { nextTick } from '../../../runtime/next-tick.ts'
 import type { EtcdClient } from './client.ts'
 import { hasGrpcStatus, isTransient } from './errors.ts'

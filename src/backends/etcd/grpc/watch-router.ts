@@ -6,6 +6,7 @@
  * has echoed a requested ID. Local IDs start at 1 and those of the proxy at 0, so a proxy's reply
  * is not mistaken for an echo.
  */
+
 import type { WatchStream } from './connection.ts'
 import type { KeyRange, Message } from './rpc.ts'
 

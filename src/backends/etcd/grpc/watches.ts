@@ -3,6 +3,7 @@
  * every watch is recreated. Events from the gap are not replayed, so callers must read their keys
  * again.
  */
+
 import type { Timer } from '../../../runtime/runtime.ts'
 import type { EtcdClient, AuthenticatedWatchStream } from './client.ts'
 import { EtcdError, GRPC_STATUS, isTransient } from './errors.ts'

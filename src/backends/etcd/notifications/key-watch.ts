@@ -1,11 +1,9 @@
 /** Watches the key of one request, until that request is deleted. */
+
 import type { Runtime, Timer } from '../../../runtime/runtime.ts'
-import type { EtcdQueue, StoredRequest } from '../queue/records.ts'
-import { parseWatchedRequest } from '../queue/records.ts'
-import type { KeyRange, Message } from '../grpc/rpc.ts'
-import { EVENT_TYPE } from '../grpc/rpc.ts'
-import type { Watches } from '../grpc/watches.ts'
-import { WATCH_RETRY_MS } from '../grpc/watches.ts'
+import { EVENT_TYPE, type KeyRange, type Message } from '../grpc/rpc.ts'
+import { WATCH_RETRY_MS, type Watches } from '../grpc/watches.ts'
+import { type EtcdQueue, parseWatchedRequest, type StoredRequest } from '../queue/records.ts'
 
 /** An empty end selects a single key. */
 const NO_RANGE_END = Buffer.alloc(0)

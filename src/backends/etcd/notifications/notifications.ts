@@ -10,19 +10,16 @@
  * A watch may be wrong, so it only decides which request polls. A grant or a loss must rest on a
  * linearizable read, or on a comparison that etcd evaluates in a transaction.
  */
+
+import { Listeners } from '../../../backend-kit/listeners.ts'
 import type { BackendEvent } from '../../../contract.ts'
 import type { Runtime, Timer } from '../../../runtime/runtime.ts'
-import { Listeners } from '../../../backend-kit/listeners.ts'
 import type { EtcdClient } from '../grpc/client.ts'
-import type { QueueSource } from './key-watch.ts'
-import { KeyWatch } from './key-watch.ts'
-import type { KeyLayout } from '../queue/keys.ts'
-import { isExclusive } from '../queue/keys.ts'
-import type { NotifiedRequest } from './queue-cache.ts'
-import { QueueCache } from './queue-cache.ts'
-import type { EtcdQueue, StoredRequest } from '../queue/records.ts'
-import { hasClaimed } from '../queue/records.ts'
 import { Watches } from '../grpc/watches.ts'
+import { isExclusive, type KeyLayout } from '../queue/keys.ts'
+import { type EtcdQueue, hasClaimed, type StoredRequest } from '../queue/records.ts'
+import { KeyWatch, type QueueSource } from './key-watch.ts'
+import { type NotifiedRequest, QueueCache } from './queue-cache.ts'
 
 /** A holder starts to watch its key after this time, to detect an early lease revocation. */
 const HOLDER_WATCH_DELAY_MS = 25

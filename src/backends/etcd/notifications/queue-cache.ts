@@ -2,14 +2,13 @@
  * The queue of one semaphore, which a watch on all its keys keeps up to date. The waiters for its
  * permits need that, because the release of any holder may admit them.
  */
+
 import type { BackendEvent } from '../../../contract.ts'
 import type { Timer } from '../../../runtime/runtime.ts'
-import type { QueueSource } from './key-watch.ts'
-import type { StoredRequest } from '../queue/records.ts'
-import { parseWatchedRequest, selectHolders } from '../queue/records.ts'
-import type { Message } from '../grpc/rpc.ts'
-import { EVENT_TYPE } from '../grpc/rpc.ts'
+import { EVENT_TYPE, type Message } from '../grpc/rpc.ts'
 import { WATCH_RETRY_MS } from '../grpc/watches.ts'
+import { parseWatchedRequest, selectHolders, type StoredRequest } from '../queue/records.ts'
+import type { QueueSource } from './key-watch.ts'
 
 /** How long an unused cache is kept, because its lock is likely to be used again. */
 const CACHE_IDLE_MS = 1000

@@ -1,9 +1,8 @@
 /** The conditions of etcd transactions. A condition on a range must hold for each of its keys. */
+
+import { COMPARE_RESULT, COMPARE_TARGET, type KeyRange, type MessageInit } from '../grpc/rpc.ts'
 import { getPrefixRange } from './keys.ts'
-import type { StoredRequest } from './records.ts'
-import { getRecordPrefix } from './records.ts'
-import type { KeyRange, MessageInit } from '../grpc/rpc.ts'
-import { COMPARE_RESULT, COMPARE_TARGET } from '../grpc/rpc.ts'
+import { getRecordPrefix, type StoredRequest } from './records.ts'
 
 export type Condition = MessageInit<'Compare'>
 

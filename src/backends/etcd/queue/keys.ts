@@ -3,13 +3,12 @@
  * request is a key `PREFIX NAME/SUFFIX` with a lease, and the queue of a name is all keys below
  * `PREFIX NAME/` in order of creation. Go programs and `etcdctl` can therefore join the same queue.
  */
-import type { LockRequest } from '../../../contract.ts'
-import { MAX_CAPACITY } from '../../../contract.ts'
+
+import { type LockRequest, MAX_CAPACITY } from '../../../contract.ts'
 import { BackendError } from '../../../errors/errors.ts'
 import { escapeControlChars } from '../../../util/format.ts'
 import type { KeyRange } from '../grpc/rpc.ts'
-import type { KeyPrefixes, KeySpace } from '../key-space.ts'
-import { resolveKeySpace } from '../key-space.ts'
+import { type KeyPrefixes, type KeySpace, resolveKeySpace } from '../key-space.ts'
 
 // The suffix of a key states the kind of its request, so that a transaction can check for requests
 // of other kinds without reading any value:

@@ -7,8 +7,8 @@
  * A lease that can enter the pool is never revoked. If a bug gave it to two requests, a keep-alive
  * for one would only delay the expiry of the other, whereas a revocation would free its lock.
  */
-import type { LeaseInstant } from '../../../runtime/instant.ts'
-import { addMs, latest, msBetween } from '../../../runtime/instant.ts'
+
+import { addMs, latest, type LeaseInstant, msBetween } from '../../../runtime/instant.ts'
 import type { LeaseClock } from '../../../runtime/lease-clock.ts'
 import type { EtcdClient } from '../grpc/client.ts'
 import { hasGrpcStatus } from '../grpc/errors.ts'

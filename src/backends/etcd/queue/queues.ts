@@ -3,28 +3,40 @@
  * holders at the front. Updates are conditional transactions, which have no effect after a write
  * conflict.
  */
-import type { RequestSnapshot, NotFoundResult, QueueSnapshot } from '../../../contract.ts'
-import { MAX_CAPACITY, TOMBSTONE_TTL_MS } from '../../../contract.ts'
+
+import {
+  MAX_CAPACITY,
+  type NotFoundResult,
+  type QueueSnapshot,
+  type RequestSnapshot,
+  TOMBSTONE_TTL_MS,
+} from '../../../contract.ts'
 import { BackendError } from '../../../errors/errors.ts'
 import { nextTick } from '../../../runtime/next-tick.ts'
 import { MAX_LABEL_LENGTH, escapeControlChars } from '../../../util/format.ts'
 import type { EtcdClient } from '../grpc/client.ts'
-import type { Condition } from './conditions.ts'
-import { isAbsent, isOwnedBy, isUnchanged, stillExists } from './conditions.ts'
+import {
+  type KeyRange,
+  type Message,
+  type MessageInit,
+  SORT_ORDER,
+  SORT_TARGET,
+} from '../grpc/rpc.ts'
+import { TransactionBatcher } from '../grpc/transaction-batcher.ts'
 import { toFencingToken } from '../key-space.ts'
+import { type Condition, isAbsent, isOwnedBy, isUnchanged, stillExists } from './conditions.ts'
 import type { KeyLayout } from './keys.ts'
 import type { EtcdLease, EtcdLeases } from './leases.ts'
-import { TransactionBatcher } from '../grpc/transaction-batcher.ts'
-import type { EtcdQueue, RequestRecord, StoredRequest } from './records.ts'
 import {
   encodeRecord,
+  type EtcdQueue,
   getTotalWeight,
   isForeign,
   parseStoredRequest,
+  type RequestRecord,
   selectHolders,
+  type StoredRequest,
 } from './records.ts'
-import type { KeyRange, Message, MessageInit } from '../grpc/rpc.ts'
-import { SORT_TARGET, SORT_ORDER } from '../grpc/rpc.ts'
 import { TtlCache } from './ttl-cache.ts'
 
 const FORCE_RELEASED_TOMBSTONE_VALUE = 'force-released'

@@ -1,11 +1,12 @@
 /** The values of request keys. They are JSON, and can be read with `etcdctl`. */
+
 import { createHash } from 'node:crypto'
+import { versionError } from '../../../backend-kit/errors.ts'
 import { MAX_CAPACITY } from '../../../contract.ts'
 import { MAX_LABEL_LENGTH } from '../../../util/format.ts'
-import { versionError } from '../../../backend-kit/errors.ts'
+import type { KeyRange, Message } from '../grpc/rpc.ts'
 import { toFencingToken } from '../key-space.ts'
 import { isRequestKey } from './keys.ts'
-import type { KeyRange, Message } from '../grpc/rpc.ts'
 
 /** A new format also needs a new key marker, because permits of one kind are counted, not read. */
 const RECORD_FORMAT_VERSION = 1

@@ -9,10 +9,10 @@
  * The countdown uses only the monotonic clock, because jobs compare it with the wall clock to detect
  * clock skew. It is an estimate for snapshots, and no grant or renewal may depend on it.
  */
+
 import type { EtcdClient } from '../grpc/client.ts'
 import type { EtcdLeases } from './leases.ts'
-import type { StoredRequest } from './records.ts'
-import { hasClaimed } from './records.ts'
+import { hasClaimed, type StoredRequest } from './records.ts'
 
 /** A queue is forgotten after this time without a read. A started job reads its log more often. */
 const MAX_IDLE_MS = 15 * 60_000

@@ -1,9 +1,8 @@
 import type { HeldResult, WaitingResult } from '../../../contract.ts'
 import type { LeaseInstant } from '../../../runtime/instant.ts'
-import type { EtcdLease } from '../queue/leases.ts'
 import type { WatchedRequest } from '../notifications/notifications.ts'
-import type { Position, StoredRequest } from '../queue/records.ts'
-import { getMsUntilEarliestExpiry } from '../queue/records.ts'
+import type { EtcdLease } from '../queue/leases.ts'
+import { getMsUntilEarliestExpiry, type Position, type StoredRequest } from '../queue/records.ts'
 
 /** The in-memory state of a request that this backend owns. */
 export interface LocalRequest extends WatchedRequest {

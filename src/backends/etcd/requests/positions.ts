@@ -7,12 +7,18 @@
  *
  * A waiter for permits has no blocker, because the release of any holder may admit it.
  */
-import type { KeyLayout } from '../queue/keys.ts'
-import { isExclusive } from '../queue/keys.ts'
-import type { LocalRequest } from './local-request.ts'
+
+import { isExclusive, type KeyLayout } from '../queue/keys.ts'
 import type { Queues } from '../queue/queues.ts'
-import type { EtcdQueue, Position, StoredRequest } from '../queue/records.ts'
-import { findOwnedRequest, hasClaimed, selectHolders } from '../queue/records.ts'
+import {
+  type EtcdQueue,
+  findOwnedRequest,
+  hasClaimed,
+  type Position,
+  selectHolders,
+  type StoredRequest,
+} from '../queue/records.ts'
+import type { LocalRequest } from './local-request.ts'
 
 export class Positions {
   readonly #queues: Queues

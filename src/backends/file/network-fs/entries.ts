@@ -1,9 +1,10 @@
 /** The names that a store on a network file system creates, and their safe removal. */
+
 import type { Stats } from 'node:fs'
 import { lstat, readdir, rename, rmdir, unlink } from 'node:fs/promises'
 import { basename, join } from 'node:path'
-import { realRuntime } from '../../../runtime/runtime.ts'
 import { getErrorCode } from '../../../errors/error-info.ts'
+import { realRuntime } from '../../../runtime/runtime.ts'
 import { STALE_TEMP_FILE_AGE_MS } from '../directory.ts'
 import { assertNoLink } from '../safe-fs.ts'
 

@@ -7,11 +7,12 @@
  *
  * The index is only a hint. Whether a folder is removed depends on its newest version alone.
  */
+
 import { chmod, mkdir, opendir, readdir, rmdir, writeFile } from 'node:fs/promises'
 import { dirname, join } from 'node:path'
 import { getErrorCode } from '../../../errors/error-info.ts'
-import { DAY_MS } from '../../../util/time-units.ts'
 import { realRuntime } from '../../../runtime/runtime.ts'
+import { DAY_MS } from '../../../util/time-units.ts'
 import type { FileModes } from '../directory.ts'
 import { checkDirectory, clearEntry, isLockNameHash } from './entries.ts'
 

@@ -10,6 +10,7 @@
  *   names/stray.*           a foreign file that was in the way (`network-fs-entries.ts`)
  *   names/expiry/           the index for removing unused folders (`network-fs-expiry.ts`)
  */
+
 import { createHash } from 'node:crypto'
 import { constants } from 'node:fs'
 import {
@@ -27,18 +28,22 @@ import {
   writeFile,
 } from 'node:fs/promises'
 import { dirname, join } from 'node:path'
+import { okDiagnostic } from '../../../backend-kit/diagnostics.ts'
+import { toPages } from '../../../backend-kit/to-pages.ts'
 import type { Backend } from '../../../contract.ts'
-import { BackendError } from '../../../errors/errors.ts'
 import { getErrorCode } from '../../../errors/error-info.ts'
+import { BackendError } from '../../../errors/errors.ts'
+import { IS_WINDOWS } from '../../../runtime/platform.ts'
 import { realRuntime } from '../../../runtime/runtime.ts'
 import { CasBackend } from '../../../store/backend.ts'
-import type { WriteRequest, ReadResult, Store } from '../../../store/store.ts'
-import { MAX_CLOCK_SKEW_MS } from '../../../store/store.ts'
-import { okDiagnostic } from '../../../backend-kit/diagnostics.ts'
-import { IS_WINDOWS } from '../../../runtime/platform.ts'
-import { toPages } from '../../../backend-kit/to-pages.ts'
-import type { FileModes } from '../directory.ts'
-import { prepareDirectory } from '../directory.ts'
+import {
+  MAX_CLOCK_SKEW_MS,
+  type ReadResult,
+  type Store,
+  type WriteRequest,
+} from '../../../store/store.ts'
+import { type FileModes, prepareDirectory } from '../directory.ts'
+import { toFileError } from '../errors.ts'
 import { MAX_OPEN_FILES, NO_FOLLOW_FLAGS } from '../safe-fs.ts'
 import {
   checkDirectory,
@@ -50,9 +55,12 @@ import {
   isVersionName,
 } from './entries.ts'
 import { ExpiryIndex, RETENTION_MS } from './expiry.ts'
-import type { QueueVersion, VersionFile } from './version.ts'
-import { decodeVersionFile, encodeVersionFile } from './version.ts'
-import { toFileError } from '../errors.ts'
+import {
+  decodeVersionFile,
+  encodeVersionFile,
+  type QueueVersion,
+  type VersionFile,
+} from './version.ts'
 
 /** A writer can still learn the outcome of its write after this many writes by other clients. */
 const MAX_ANCESTORS = 32

@@ -2,6 +2,7 @@
  * The file format of one version of a lock's queue on a network file system: a header line and a
  * body line, each with a checksum.
  */
+
 import { decodeChecksummed, forEachLine, encodeChecksummed } from '../log-line.ts'
 
 export interface QueueVersion {

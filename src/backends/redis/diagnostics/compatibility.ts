@@ -1,4 +1,5 @@
 /** Detects servers and proxies that speak the Redis protocol but lack something that locks need. */
+
 import { BackendError } from '../../../errors/errors.ts'
 
 /** Returns why locks are unsafe on the server that produced this `INFO` output, if they are. */

@@ -1,5 +1,6 @@
 /** Checks a Redis server's configuration for settings that weaken the locking guarantees. */
-import type { Backend, Diagnostic } from '../../../contract.ts'
+
+import type { ConnectionManager } from '../../../backend-kit/connection/connection-manager.ts'
 import {
   warningDiagnostic,
   errorDiagnostic,
@@ -8,15 +9,15 @@ import {
   okDiagnostic,
 } from '../../../backend-kit/diagnostics.ts'
 import { diagnoseWithTrialLock } from '../../../backend-kit/trial-lock.ts'
-import { realRuntime } from '../../../runtime/runtime.ts'
+import type { Backend, Diagnostic } from '../../../contract.ts'
 import { getErrorMessage } from '../../../errors/error-info.ts'
-import type { ConnectionManager } from '../../../backend-kit/connection/connection-manager.ts'
-import { getUnsafeServerReason } from './compatibility.ts'
-import { checkEviction } from './eviction.ts'
-import { checkHiddenRestarts } from './hidden-restarts.ts'
+import { realRuntime } from '../../../runtime/runtime.ts'
 import type { Connection } from '../drivers/connection.ts'
 import { toRedisBackendError } from '../errors.ts'
 import type { KeyBuilder } from '../queue/keys.ts'
+import { getUnsafeServerReason } from './compatibility.ts'
+import { checkEviction } from './eviction.ts'
+import { checkHiddenRestarts } from './hidden-restarts.ts'
 
 /** The fields of one reply to INFO. */
 type InfoFields = ReadonlyMap<string, string>

@@ -1,16 +1,16 @@
 /** Refuses new locks on a server that can evict held ones. */
-import type { Diagnostic } from '../../../contract.ts'
-import { BackendError } from '../../../errors/errors.ts'
+
 import type { ConnectionManager } from '../../../backend-kit/connection/connection-manager.ts'
 import {
   errorDiagnostic,
   okDiagnostic,
   warningDiagnostic,
 } from '../../../backend-kit/diagnostics.ts'
+import type { Diagnostic } from '../../../contract.ts'
+import { BackendError } from '../../../errors/errors.ts'
 import type { Connection } from '../drivers/connection.ts'
 import { toRedisBackendError } from '../errors.ts'
-import type { ServerInfo } from '../topology/server-info.ts'
-import { isReplica, Shard } from '../topology/server-info.ts'
+import { isReplica, type ServerInfo, Shard } from '../topology/server-info.ts'
 
 interface EvictionContext {
   readonly address: string | undefined

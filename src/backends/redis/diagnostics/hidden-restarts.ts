@@ -1,8 +1,9 @@
 /** Tells `holdfast doctor` what keeps a client from noticing a restart or a promotion. */
-import type { Diagnostic } from '../../../contract.ts'
-import { getErrorMessage } from '../../../errors/error-info.ts'
+
 import type { ConnectionManager } from '../../../backend-kit/connection/connection-manager.ts'
 import { warningDiagnostic } from '../../../backend-kit/diagnostics.ts'
+import type { Diagnostic } from '../../../contract.ts'
+import { getErrorMessage } from '../../../errors/error-info.ts'
 import type { Connection } from '../drivers/connection.ts'
 import { toRedisBackendError } from '../errors.ts'
 import { getField, Shard } from '../topology/server-info.ts'

@@ -1,4 +1,5 @@
 /** The commands that both adapters send in the same way. */
+
 import { getErrorMessage } from '../../../errors/error-info.ts'
 import { addProxyAdvice } from '../errors.ts'
 import type { RunScript } from './connection.ts'

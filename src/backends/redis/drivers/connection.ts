@@ -6,10 +6,11 @@
  * not modified. A lost connection does not reconnect: its requests reject, and the connection
  * manager opens a new one.
  */
+
 import { createHash } from 'node:crypto'
-import type { BackendError } from '../../../errors/errors.ts'
-import type { Address } from '../../../backend-kit/url/parse-url.ts'
 import type { LookupTracker } from '../../../backend-kit/connection/lookup-tracker.ts'
+import type { Address } from '../../../backend-kit/url/parse-url.ts'
+import type { BackendError } from '../../../errors/errors.ts'
 
 /** A Lua script and its SHA-1 for EVALSHA. Without `sha`, it is always sent with EVAL. */
 export interface Script {

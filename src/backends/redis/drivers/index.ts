@@ -1,6 +1,7 @@
 /** Chooses the adapter for an application's client, or for the driver that is installed. */
-import { BackendError } from '../../../errors/errors.ts'
+
 import { rejectUnsupportedClient } from '../../../backend-kit/unsupported-clients.ts'
+import { BackendError } from '../../../errors/errors.ts'
 import type { RedisLike } from './clients.ts'
 import type { ClientAdapter, RedisConnectionFactory, RunScript } from './connection.ts'
 import { adaptIoRedis, createIoRedisClient, createIoRedisRunner, isIoRedis } from './ioredis.ts'

@@ -1,6 +1,6 @@
 /** Opens sockets for ioredis, whose built-in connector does not report why it failed. */
-import type { LookupFunction, Socket } from 'node:net'
-import { connect } from 'node:net'
+
+import { connect, type LookupFunction, type Socket } from 'node:net'
 import { connect as connectTls } from 'node:tls'
 import { catchParserErrors } from '../../../backend-kit/connection/catch-parser-errors.ts'
 import { SERVER_SOCKET_OPTIONS } from '../../../backend-kit/connection/connection-manager.ts'

@@ -1,16 +1,19 @@
 /** The adapter for ioredis. With its connector, it is the only code that knows that driver. */
+
 import type { Cluster, Redis } from 'ioredis'
-import { BackendError } from '../../../errors/errors.ts'
-import { nextTick } from '../../../runtime/next-tick.ts'
-import { realRuntime } from '../../../runtime/runtime.ts'
-import { getErrorMessage } from '../../../errors/error-info.ts'
-import type { HostOptions } from '../../../backend-kit/connection/connect-to-host.ts'
-import { openFirstAddress } from '../../../backend-kit/connection/connect-to-host.ts'
+import {
+  type HostOptions,
+  openFirstAddress,
+} from '../../../backend-kit/connection/connect-to-host.ts'
 import {
   SETUP_TIMEOUT_MS,
   TCP_KEEP_ALIVE_MS,
 } from '../../../backend-kit/connection/connection-manager.ts'
 import type { Address } from '../../../backend-kit/url/parse-url.ts'
+import { getErrorMessage } from '../../../errors/error-info.ts'
+import { BackendError } from '../../../errors/errors.ts'
+import { nextTick } from '../../../runtime/next-tick.ts'
+import { realRuntime } from '../../../runtime/runtime.ts'
 import {
   createUnreachableNodeError,
   createUnreadableClientError,
@@ -38,8 +41,12 @@ import type {
 } from './connection.ts'
 import { SocketConnector } from './ioredis-connector.ts'
 import { readKeyOptions } from './key-options.ts'
-import type { DirectLocation, TlsOptions } from './options.ts'
-import { formatSocketAddress, getCredentials } from './options.ts'
+import {
+  type DirectLocation,
+  formatSocketAddress,
+  getCredentials,
+  type TlsOptions,
+} from './options.ts'
 import { createSelectError, waitForReady } from './selected-database.ts'
 
 /**

@@ -1,4 +1,5 @@
 /** Reads the options of an application's client that concern keys, without loading an adapter. */
+
 import type { ClientSettings } from './connection.ts'
 
 interface PrefixOption {

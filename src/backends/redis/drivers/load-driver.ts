@@ -1,8 +1,8 @@
 /** Loads the driver. See `../../../backend-kit/load-driver.ts` for the rule about `import()`. */
+
 import type { Redis } from 'ioredis'
 import type * as redis from 'redis'
-import type { OneOf } from '../../../backend-kit/load-driver.ts'
-import { createLoadError, getDefaultExport } from '../../../backend-kit/load-driver.ts'
+import { createLoadError, getDefaultExport, type OneOf } from '../../../backend-kit/load-driver.ts'
 
 export type RedisDriverModule = OneOf<
   { readonly ioredis: typeof Redis },

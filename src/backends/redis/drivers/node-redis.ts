@@ -1,16 +1,19 @@
 /** The adapter for node-redis. It is the only code that knows that driver. */
+
 import { setMaxListeners } from 'node:events'
 import type * as nodeRedis from 'redis'
-import { BackendError } from '../../../errors/errors.ts'
-import { realRuntime } from '../../../runtime/runtime.ts'
 import { connectToFirst } from '../../../backend-kit/connection/connect-to-first.ts'
-import type { HostOptions } from '../../../backend-kit/connection/connect-to-host.ts'
-import { openFirstAddress } from '../../../backend-kit/connection/connect-to-host.ts'
+import {
+  type HostOptions,
+  openFirstAddress,
+} from '../../../backend-kit/connection/connect-to-host.ts'
 import {
   SERVER_SOCKET_OPTIONS,
   SETUP_TIMEOUT_MS,
 } from '../../../backend-kit/connection/connection-manager.ts'
 import type { Address } from '../../../backend-kit/url/parse-url.ts'
+import { BackendError } from '../../../errors/errors.ts'
+import { realRuntime } from '../../../runtime/runtime.ts'
 import {
   createUnreachableNodeError,
   createUnreadableClientError,
@@ -34,8 +37,13 @@ import type {
   RunScript,
 } from './connection.ts'
 import { readKeyOptions } from './key-options.ts'
-import type { DirectLocation, TlsOptions } from './options.ts'
-import { formatSocketAddress, getCredentials, getServerNameOption } from './options.ts'
+import {
+  type DirectLocation,
+  formatSocketAddress,
+  getCredentials,
+  getServerNameOption,
+  type TlsOptions,
+} from './options.ts'
 import { createSelectError, waitForClient, waitForReady } from './selected-database.ts'
 
 /**

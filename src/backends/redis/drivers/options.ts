@@ -1,7 +1,8 @@
 /** Turns a parsed URL into the options that both drivers share. */
+
 import { type ConnectionOptions, checkServerIdentity } from 'node:tls'
-import { isHostName } from '../../../runtime/dns.ts'
 import type { HostOptions } from '../../../backend-kit/connection/connect-to-host.ts'
+import { isHostName } from '../../../runtime/dns.ts'
 import type { ParsedRedisUrl } from '../url.ts'
 
 /** A parsed URL of a single server, a Unix socket or a cluster: any kind except Sentinel. */

@@ -2,6 +2,7 @@
  * Helps the adapters to refuse a client that has called `select()`. A copy of a client has only its
  * options, so holdfast's connections cannot follow that call.
  */
+
 import { BackendError } from '../../../errors/errors.ts'
 import { realRuntime } from '../../../runtime/runtime.ts'
 

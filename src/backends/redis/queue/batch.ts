@@ -6,11 +6,12 @@
  * first key, so the second lock would be granted on the wrong shard. A client cannot rule such a
  * proxy out: it may forward `INFO`, and it may gain a shard while the connection is open.
  */
-import type { Command, LockRequest } from '../../../contract.ts'
-import { getQueueName, throwUnknownCommand } from '../../../command.ts'
-import { toMicros } from '../../../backend-kit/reply-decoder.ts'
-import type { Clocks } from '../../../runtime/runtime.ts'
+
 import type { ConnectionManager } from '../../../backend-kit/connection/connection-manager.ts'
+import { toMicros } from '../../../backend-kit/reply-decoder.ts'
+import { getQueueName, throwUnknownCommand } from '../../../command.ts'
+import type { Command, LockRequest } from '../../../contract.ts'
+import type { Clocks } from '../../../runtime/runtime.ts'
 import type { Connection, RunScript, Script } from '../drivers/connection.ts'
 import { toRedisBackendError } from '../errors.ts'
 import type { KeyBuilder } from './keys.ts'

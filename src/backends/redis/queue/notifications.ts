@@ -2,12 +2,13 @@
  * Receives events from the server. Each backend has one pub/sub connection, with a channel of its
  * own for its requests, and the common channel of announcements if it has watchers.
  */
-import type { BackendEvent, NewServerEvent, Command, RequestRef } from '../../../contract.ts'
-import { BackendError } from '../../../errors/errors.ts'
-import { closedError } from '../../../backend-kit/errors.ts'
+
 import type { ConnectionManager } from '../../../backend-kit/connection/connection-manager.ts'
+import { closedError } from '../../../backend-kit/errors.ts'
 import { Listeners } from '../../../backend-kit/listeners.ts'
 import { Watchers } from '../../../backend-kit/watchers.ts'
+import type { BackendEvent, NewServerEvent, Command, RequestRef } from '../../../contract.ts'
+import { BackendError } from '../../../errors/errors.ts'
 import type { Runtime, Timer } from '../../../runtime/runtime.ts'
 import type { Connection } from '../drivers/connection.ts'
 import type { KeyBuilder } from './keys.ts'

@@ -7,16 +7,26 @@
  * because it may be on another shard. It is written after the call has begun, and so outlasts the
  * reported TTL.
  */
-import type { AcquireCommand, AcquireResult, Command, Diagnostic } from '../../../contract.ts'
-import type { InspectCommand, QueueSnapshot, ReleaseCommand } from '../../../contract.ts'
-import type { RenewCommand, RequestRef } from '../../../contract.ts'
-import { DATA_LOSS_CHECK_INTERVAL_MS, DEFAULT_TTL_MS, MAX_CAPACITY } from '../../../contract.ts'
-import { BackendError } from '../../../errors/errors.ts'
-import { getQueueName } from '../../../command.ts'
-import { getErrorCode, getErrorMessage } from '../../../errors/error-info.ts'
+
 import { errorDiagnostic, okDiagnostic } from '../../../backend-kit/diagnostics.ts'
-import type { Script } from '../drivers/connection.ts'
-import { createScript } from '../drivers/connection.ts'
+import { getQueueName } from '../../../command.ts'
+import {
+  type AcquireCommand,
+  type AcquireResult,
+  type Command,
+  DATA_LOSS_CHECK_INTERVAL_MS,
+  DEFAULT_TTL_MS,
+  type Diagnostic,
+  type InspectCommand,
+  MAX_CAPACITY,
+  type QueueSnapshot,
+  type ReleaseCommand,
+  type RenewCommand,
+  type RequestRef,
+} from '../../../contract.ts'
+import { getErrorCode, getErrorMessage } from '../../../errors/error-info.ts'
+import { BackendError } from '../../../errors/errors.ts'
+import { createScript, type Script } from '../drivers/connection.ts'
 import type { PlainKeyFormat } from '../url.ts'
 
 /** Other clients announce no release, so the first waiter of a name polls. */

@@ -1,7 +1,7 @@
 /** Loads `queue.lua`, the script that implements the lock queues on the server. */
+
 import { readFileSync } from 'node:fs'
-import type { Script } from '../drivers/connection.ts'
-import { createScript } from '../drivers/connection.ts'
+import { createScript, type Script } from '../drivers/connection.ts'
 
 // The build inlines `queue.lua` by matching this exact `readFileSync` call, so keep it on one line.
 const fileContents = readFileSync(new URL('queue.lua', import.meta.url), 'utf8')

@@ -1,11 +1,10 @@
 /** Chooses how connections are opened: directly, or to the primary that sentinels name. */
-import type { ClientSettings, RedisConnectionFactory } from '../drivers/connection.ts'
+
 import type { RedisLike } from '../drivers/clients.ts'
+import type { ClientSettings, RedisConnectionFactory } from '../drivers/connection.ts'
 import { adaptClient, createDirectClient } from '../drivers/index.ts'
-import type { RedisDriverModule } from '../drivers/load-driver.ts'
-import { loadRedisDriver } from '../drivers/load-driver.ts'
-import type { DirectLocation } from '../drivers/options.ts'
-import { getTlsOptions } from '../drivers/options.ts'
+import { loadRedisDriver, type RedisDriverModule } from '../drivers/load-driver.ts'
+import { type DirectLocation, getTlsOptions } from '../drivers/options.ts'
 import type { ParsedRedisUrl } from '../url.ts'
 import { SentinelClient } from './sentinel.ts'
 

@@ -10,15 +10,13 @@
  * stores the time in the marker, as `RUN_ID:SECOND_REPLICATION_ID UNIX_MS`. Without evidence, nothing
  * is stored.
  */
-import type { NewServerEvent } from '../../../contract.ts'
-import { MAX_PENDING_EVIDENCE_MS } from '../../../contract.ts'
-import type { Runtime } from '../../../runtime/runtime.ts'
-import { sleepDespiteFakeTimers } from '../../../runtime/runtime.ts'
-import { onAbort } from '../../../util/abort.ts'
+
+import { MAX_PENDING_EVIDENCE_MS, type NewServerEvent } from '../../../contract.ts'
 import { getErrorMessage } from '../../../errors/error-info.ts'
+import { type Runtime, sleepDespiteFakeTimers } from '../../../runtime/runtime.ts'
+import { onAbort } from '../../../util/abort.ts'
 import { isErrorReply } from '../errors.ts'
-import type { ServerInfo, Shard } from './server-info.ts'
-import { getField, isReplica } from './server-info.ts'
+import { getField, isReplica, type ServerInfo, type Shard } from './server-info.ts'
 
 /**
  * A new client cannot tell a server's first start from a restart without data. So it looks again

@@ -12,14 +12,14 @@
  * If the script is not cached on the server and a replica is down, a call takes two timeouts,
  * because WAIT also follows the NOSCRIPT error.
  */
+
+import type { ConnectionManager } from '../../../backend-kit/connection/connection-manager.ts'
 import type { PendingOperation } from '../../../contract.ts'
 import { BackendError } from '../../../errors/errors.ts'
 import type { Clocks } from '../../../runtime/runtime.ts'
-import type { ConnectionManager } from '../../../backend-kit/connection/connection-manager.ts'
 import type { Connection, Script } from '../drivers/connection.ts'
 import { addProxyAdvice, toRedisBackendError } from '../errors.ts'
-import type { ScriptSender } from '../queue/batch.ts'
-import { createPipelineFunction, listReplies } from '../queue/batch.ts'
+import { createPipelineFunction, listReplies, type ScriptSender } from '../queue/batch.ts'
 
 /** The server checks the timeout of WAIT only periodically, and its reply has to travel. */
 const WAIT_TOLERANCE_FACTOR = 1.5

@@ -8,12 +8,14 @@
  * resend a command on a new socket, where WAIT would not cover the script that preceded it.
  * `docs/architecture.md` has the other reasons.
  */
-import { BackendError } from '../../../errors/errors.ts'
-import type { Clocks, Runtime } from '../../../runtime/runtime.ts'
-import { realRuntime } from '../../../runtime/runtime.ts'
+
+import {
+  type ConnectionFactory,
+  ConnectionManager,
+} from '../../../backend-kit/connection/connection-manager.ts'
 import type { Address } from '../../../backend-kit/url/parse-url.ts'
-import type { ConnectionFactory } from '../../../backend-kit/connection/connection-manager.ts'
-import { ConnectionManager } from '../../../backend-kit/connection/connection-manager.ts'
+import { BackendError } from '../../../errors/errors.ts'
+import { type Clocks, realRuntime, type Runtime } from '../../../runtime/runtime.ts'
 import type {
   RedisConnectionFactory,
   Connection,

@@ -6,11 +6,11 @@
  * switches to another server, or a cluster client reconnects to a node by itself. So the check is
  * repeated after each failure, and once a second.
  */
+
 import type { Clocks } from '../../../runtime/runtime.ts'
 import type { Connection } from '../drivers/connection.ts'
 import { isErrorReply, throwRedisBackendError, toRedisBackendError } from '../errors.ts'
-import type { ServerInfo } from './server-info.ts'
-import { findNode, isReplica, Shard } from './server-info.ts'
+import { findNode, isReplica, type ServerInfo, Shard } from './server-info.ts'
 
 /** Just under the interval of a holder's probes, so that each of them carries a check. */
 const CHECK_INTERVAL_MS = 950

@@ -1,4 +1,5 @@
 /** Reads what a server says about itself, and the marker of its last restart or promotion. */
+
 import type { Connection, Script } from '../drivers/connection.ts'
 import { getHashSlot } from '../queue/keys.ts'
 import { OOM_BYPASS_LUA } from '../queue/script.ts'

@@ -1,11 +1,12 @@
 /** Transactions of a client that the application has adapted. */
+
 import { ArgumentTypeError } from '../../../errors/errors.ts'
 import type { SqlRows } from '../../sql.ts'
 import type { ServerDialect } from '../dialects.ts'
 import type { Adapter, OpenTransaction } from './adapter.ts'
 import { inlineParams } from './inline-params.ts'
-import { isPostgresJsTransaction, pipeline } from './postgres-js.ts'
 import { queryUnlessPostgresJs3 } from './postgres-js-3.ts'
+import { isPostgresJsTransaction, pipeline } from './postgres-js.ts'
 
 /**
  * Lets {@link postgresGuard} or {@link mysqlGuard} use an SQL client that is not built in, such as

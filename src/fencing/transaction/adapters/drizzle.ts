@@ -5,12 +5,12 @@
  * connection after the function has ended, and writes unfenced. So the guard checks out the
  * connection itself, and gives a copy of Drizzle's undocumented `session` a gated view of it.
  */
+
 import { ArgumentTypeError } from '../../../errors/errors.ts'
 import type { ServerDialect } from '../dialects.ts'
 import { getStatementText } from '../statement-gate.ts'
 import type { Adapter } from './adapter.ts'
-import type { Pool } from './pool.ts'
-import { adaptPool } from './pool.ts'
+import { adaptPool, type Pool } from './pool.ts'
 
 export interface Drizzle {
   readonly _: unknown

@@ -3,6 +3,7 @@
  * of several statements cannot have. Text is hex-encoded, so that no name can end its literal,
  * whatever the session's encoding and escaping rules are.
  */
+
 import type { Statement } from './adapter.ts'
 
 type TextFormat = 'postgres' | 'postgresParameter' | 'mysql'

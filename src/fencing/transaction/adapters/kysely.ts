@@ -1,12 +1,17 @@
 /** Transactions of Kysely on a pool of `pg` or `mysql2`. */
+
 import { ArgumentTypeError } from '../../../errors/errors.ts'
 import { describeValue } from '../../../util/format.ts'
 import type { SqlRows } from '../../sql.ts'
 import type { ServerDialect } from '../dialects.ts'
 import type { StatementGate } from '../statement-gate.ts'
 import type { Adapter } from './adapter.ts'
-import type { Pool, PooledConnection } from './pool.ts'
-import { detectPoolDialect, ignoreConnectionError } from './pool.ts'
+import {
+  detectPoolDialect,
+  ignoreConnectionError,
+  type Pool,
+  type PooledConnection,
+} from './pool.ts'
 
 export interface Kysely {
   readonly isTransaction: boolean

@@ -1,4 +1,5 @@
 /** Transactions on a pool of `pg` or `mysql2`. */
+
 import type { SqlRows } from '../../sql.ts'
 import type { ServerDialect } from '../dialects.ts'
 import type { StatementGate } from '../statement-gate.ts'

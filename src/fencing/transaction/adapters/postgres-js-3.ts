@@ -5,6 +5,7 @@
  *
  * The driver does not expose its version, so it is recognized by its transactions and its rows.
  */
+
 import { ArgumentTypeError } from '../../../errors/errors.ts'
 import { isPostgresJsTransaction } from './postgres-js.ts'
 

@@ -1,4 +1,5 @@
 /** What the guard uses of postgres.js, under Drizzle or behind an adapter of the application. */
+
 import type { OpenTransaction } from './adapter.ts'
 
 /** Also true for a transaction of Bun's client, which has the same shape. */

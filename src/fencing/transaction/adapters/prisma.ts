@@ -1,4 +1,5 @@
 /** Transactions of Prisma 7. A client extension passes each operation through the gate. */
+
 import { MAX_TIMER_MS } from '../../../runtime/runtime.ts'
 import type { SqlRows } from '../../sql.ts'
 import { getStatementText } from '../statement-gate.ts'

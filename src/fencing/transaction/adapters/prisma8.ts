@@ -2,6 +2,7 @@
  * Transactions of Prisma 8. It has no client extensions, so the gate does not see the statements of
  * `tx.orm`, and the guard treats it like a client that the application has adapted.
  */
+
 import { getErrorCode } from '../../../errors/error-info.ts'
 import type { SqlRows } from '../../sql.ts'
 import type { Adapter, Columns } from './adapter.ts'

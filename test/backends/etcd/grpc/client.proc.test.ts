@@ -1,7 +1,9 @@
 import { expect, test, vi } from 'vitest'
 import { EtcdClient } from '../../../../src/backends/etcd/grpc/client.ts'
-import type { EtcdConnectionFactory } from '../../../../src/backends/etcd/grpc/connection.ts'
-import { openConnection } from '../../../../src/backends/etcd/grpc/connection.ts'
+import {
+  type EtcdConnectionFactory,
+  openConnection,
+} from '../../../../src/backends/etcd/grpc/connection.ts'
 import { simulatedTime } from '../../../../src/testing/simulated.ts'
 import { closeAfterFile, closeAfterTest } from '../../../harness/helpers/cleanup.ts'
 import { Etcd } from '../../../harness/servers/etcd.ts'

@@ -1,4 +1,5 @@
 /** How long the client looks for a leader. `../diagnose.proc.test.ts` has the real members. */
+
 import { once } from 'node:events'
 import { expect, test } from 'vitest'
 import type { Connection } from '../../../../src/backends/etcd/grpc/connection.ts'

@@ -1,11 +1,10 @@
 /** The gRPC connection, against a scripted server that ends its streams in ways that etcd cannot. */
+
 import { once } from 'node:events'
-import type { ServerHttp2Stream } from 'node:http2'
-import { createServer } from 'node:http2'
+import { createServer, type ServerHttp2Stream } from 'node:http2'
 import type { AddressInfo } from 'node:net'
 import { expect, onTestFinished, test, vi } from 'vitest'
-import type { Connection } from '../../../../src/backends/etcd/grpc/connection.ts'
-import { openConnection } from '../../../../src/backends/etcd/grpc/connection.ts'
+import { type Connection, openConnection } from '../../../../src/backends/etcd/grpc/connection.ts'
 import { EtcdError, GRPC_STATUS } from '../../../../src/backends/etcd/grpc/errors.ts'
 import { SimulatedTime } from '../../../../src/testing/simulated.ts'
 import { HOSTILE_STRINGS, corruptBytes, pick } from '../../../harness/helpers/corruption.ts'

@@ -1,15 +1,15 @@
 /** One host name that resolves to several etcd members. */
+
 import { mkdtempSync, rmSync } from 'node:fs'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
-import type { TestContext } from 'vitest'
-import { describe, expect, test } from 'vitest'
+import { describe, expect, test, type TestContext } from 'vitest'
 import type { Locks } from '../../../../src/index.ts'
-import { createCertificates } from '../../../harness/servers/certificates.ts'
 import { connect } from '../../../harness/connect.ts'
-import { Etcd } from '../../../harness/servers/etcd.ts'
 import { closeAfterFile } from '../../../harness/helpers/cleanup.ts'
 import { HAS_LOOPBACK_RANGE, HostName } from '../../../harness/helpers/host-name.ts'
+import { createCertificates } from '../../../harness/servers/certificates.ts'
+import { Etcd } from '../../../harness/servers/etcd.ts'
 
 const WAIT = { wait: '25s' } as const
 const ports = closeAfterFile(await Etcd.start(3)).members.map(({ port }) => port)

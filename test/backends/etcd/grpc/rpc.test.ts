@@ -1,7 +1,8 @@
 /** The encoding of etcd's messages. */
+
 import { expect, test } from 'vitest'
-import { isAbsent } from '../../../../src/backends/etcd/queue/conditions.ts'
 import { decodeResponse, encodeFrame } from '../../../../src/backends/etcd/grpc/rpc.ts'
+import { isAbsent } from '../../../../src/backends/etcd/queue/conditions.ts'
 
 test('a comparison with revision 0 is sent, because it selects the member of a oneof', () => {
   const frame = encodeFrame('Txn', { compare: [isAbsent(Buffer.from('k'))] })

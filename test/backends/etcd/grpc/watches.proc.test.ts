@@ -1,20 +1,22 @@
 /** Watches on a real server, whose connection fails at a critical moment. */
+
 import { expect, test, vi } from 'vitest'
-import type { WaitingResult } from '../../../../src/contract.ts'
-import { MAX_CAPACITY } from '../../../../src/contract.ts'
-import type { EtcdConnectionFactory } from '../../../../src/backends/etcd/grpc/connection.ts'
-import { openConnection } from '../../../../src/backends/etcd/grpc/connection.ts'
+import {
+  type EtcdConnectionFactory,
+  openConnection,
+} from '../../../../src/backends/etcd/grpc/connection.ts'
+import { Watches } from '../../../../src/backends/etcd/grpc/watches.ts'
 import { EtcdBackend, EtcdClient } from '../../../../src/backends/etcd/index.ts'
 import { getPrefixRange } from '../../../../src/backends/etcd/queue/keys.ts'
-import { Watches } from '../../../../src/backends/etcd/grpc/watches.ts'
+import { MAX_CAPACITY, type WaitingResult } from '../../../../src/contract.ts'
 import { sleepFor } from '../../../../src/runtime/runtime.ts'
-import { Etcd } from '../../../harness/servers/etcd.ts'
 import { closeAfterFile, closeAfterTest } from '../../../harness/helpers/cleanup.ts'
 import {
   recordBackendEvents,
   bindCommands,
   dropContention,
 } from '../../../harness/helpers/commands.ts'
+import { Etcd } from '../../../harness/servers/etcd.ts'
 
 const { endpoints } = closeAfterFile(await Etcd.start())
 

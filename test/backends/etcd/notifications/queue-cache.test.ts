@@ -2,17 +2,23 @@
  * `QueueCache`, with watch events in every order that a server may send. It decides which requests
  * to notify.
  */
+
 import * as fc from 'fast-check'
 import { describe, expect, test, vi } from 'vitest'
-import type { NotifiedRequest } from '../../../../src/backends/etcd/notifications/queue-cache.ts'
-import { QueueCache } from '../../../../src/backends/etcd/notifications/queue-cache.ts'
 import { EtcdError, GRPC_STATUS } from '../../../../src/backends/etcd/grpc/errors.ts'
-import { KeyLayout } from '../../../../src/backends/etcd/queue/keys.ts'
-import type { EtcdQueue, StoredRequest } from '../../../../src/backends/etcd/queue/records.ts'
-import { encodeRecord, parseStoredRequest } from '../../../../src/backends/etcd/queue/records.ts'
-import type { Message } from '../../../../src/backends/etcd/grpc/rpc.ts'
-import { EVENT_TYPE } from '../../../../src/backends/etcd/grpc/rpc.ts'
+import { EVENT_TYPE, type Message } from '../../../../src/backends/etcd/grpc/rpc.ts'
 import type { WatchHandlers, Watches } from '../../../../src/backends/etcd/grpc/watches.ts'
+import {
+  type NotifiedRequest,
+  QueueCache,
+} from '../../../../src/backends/etcd/notifications/queue-cache.ts'
+import { KeyLayout } from '../../../../src/backends/etcd/queue/keys.ts'
+import {
+  encodeRecord,
+  type EtcdQueue,
+  parseStoredRequest,
+  type StoredRequest,
+} from '../../../../src/backends/etcd/queue/records.ts'
 import { MAX_CAPACITY } from '../../../../src/contract.ts'
 import { simulatedTime } from '../../../../src/testing/simulated.ts'
 

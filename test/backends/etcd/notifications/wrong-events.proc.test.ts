@@ -1,12 +1,13 @@
 /** Wrong watch events may cost a round trip, but never a lock. */
+
 import { expect, test, vi } from 'vitest'
-import type { EtcdConnectionFactory } from '../../../../src/backends/etcd/grpc/connection.ts'
-import { openConnection } from '../../../../src/backends/etcd/grpc/connection.ts'
+import {
+  type EtcdConnectionFactory,
+  openConnection,
+} from '../../../../src/backends/etcd/grpc/connection.ts'
+import { EVENT_TYPE, type Message } from '../../../../src/backends/etcd/grpc/rpc.ts'
 import { EtcdBackend, EtcdClient } from '../../../../src/backends/etcd/index.ts'
-import type { Message } from '../../../../src/backends/etcd/grpc/rpc.ts'
-import { EVENT_TYPE } from '../../../../src/backends/etcd/grpc/rpc.ts'
 import type { LockRequest } from '../../../../src/contract.ts'
-import { Etcd, readRequestKeyValue } from '../../../harness/servers/etcd.ts'
 import { closeAfterFile, closeAfterTest } from '../../../harness/helpers/cleanup.ts'
 import {
   createRequest,
@@ -14,6 +15,7 @@ import {
   bindCommands,
   dropContention,
 } from '../../../harness/helpers/commands.ts'
+import { Etcd, readRequestKeyValue } from '../../../harness/servers/etcd.ts'
 
 const TTL_MS = 60_000
 const { endpoints } = closeAfterFile(await Etcd.start())

@@ -1,11 +1,11 @@
 import { expect, test } from 'vitest'
 import { getPrefixRange } from '../../../../src/backends/etcd/queue/keys.ts'
-import type { StoredRequest } from '../../../../src/backends/etcd/queue/records.ts'
 import {
   encodeRecord,
   isForeign,
   parseStoredRequest,
   selectHolders,
+  type StoredRequest,
 } from '../../../../src/backends/etcd/queue/records.ts'
 
 function parse(

@@ -1,16 +1,16 @@
 /** How many transactions and keys it takes to append requests, on a real server. */
+
 import { expect, onTestFinished, test, vi } from 'vitest'
 import { EtcdError, GRPC_STATUS } from '../../../../src/backends/etcd/grpc/errors.ts'
+import type { MessageInit, Method } from '../../../../src/backends/etcd/grpc/rpc.ts'
 import { EtcdBackend, EtcdClient } from '../../../../src/backends/etcd/index.ts'
 import { getPrefixRange } from '../../../../src/backends/etcd/queue/keys.ts'
 import { EtcdLeases } from '../../../../src/backends/etcd/queue/leases.ts'
-import type { MessageInit, Method } from '../../../../src/backends/etcd/grpc/rpc.ts'
-import type { LockRequest } from '../../../../src/contract.ts'
-import { DEFAULT_TTL_MS, MAX_CAPACITY } from '../../../../src/contract.ts'
+import { DEFAULT_TTL_MS, type LockRequest, MAX_CAPACITY } from '../../../../src/contract.ts'
 import { realRuntime } from '../../../../src/runtime/runtime.ts'
+import { closeAfterFile, closeAfterTest } from '../../../harness/helpers/cleanup.ts'
 import { bindCommands, createRequest } from '../../../harness/helpers/commands.ts'
 import { Etcd, readRequestKeyValue } from '../../../harness/servers/etcd.ts'
-import { closeAfterFile, closeAfterTest } from '../../../harness/helpers/cleanup.ts'
 
 const { endpoints } = closeAfterFile(await Etcd.start())
 const admin = closeAfterFile(new EtcdClient({ endpoints }))

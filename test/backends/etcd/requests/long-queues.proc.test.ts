@@ -1,12 +1,11 @@
 /** What a request costs must not depend on the number of other requests for its name. */
+
 import { expect, test, vi } from 'vitest'
-import { EtcdBackend, EtcdClient } from '../../../../src/backends/etcd/index.ts'
 import type { MessageInit } from '../../../../src/backends/etcd/grpc/rpc.ts'
-import type { WaitingResult } from '../../../../src/contract.ts'
-import { MAX_CAPACITY } from '../../../../src/contract.ts'
+import { EtcdBackend, EtcdClient } from '../../../../src/backends/etcd/index.ts'
+import { MAX_CAPACITY, type WaitingResult } from '../../../../src/contract.ts'
 import { realRuntime } from '../../../../src/runtime/runtime.ts'
 import { connect } from '../../../harness/connect.ts'
-import { Etcd, LONG_TIMEOUT } from '../../../harness/servers/etcd.ts'
 import { closeAfterFile, closeAfterTest } from '../../../harness/helpers/cleanup.ts'
 import {
   bindCommands,
@@ -14,6 +13,7 @@ import {
   dropContention,
   recordBackendEvents,
 } from '../../../harness/helpers/commands.ts'
+import { Etcd, LONG_TIMEOUT } from '../../../harness/servers/etcd.ts'
 
 const TTL_MS = 60_000
 /** Longer than a queue that a waiter reads completely. */

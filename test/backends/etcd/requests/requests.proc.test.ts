@@ -1,27 +1,28 @@
 /** Requests on a real server, with lost replies, revoked leases, long queues and closed clients. */
+
 import { setTimeout as sleep } from 'node:timers/promises'
 import { expect, test, vi } from 'vitest'
-import type { RequestRef } from '../../../../src/contract.ts'
 import { EtcdBackend, EtcdClient } from '../../../../src/backends/etcd/index.ts'
 import { KeyLayout } from '../../../../src/backends/etcd/queue/keys.ts'
 import { EtcdLeases } from '../../../../src/backends/etcd/queue/leases.ts'
 import { Queues } from '../../../../src/backends/etcd/queue/queues.ts'
-import { LeaseClock } from '../../../../src/runtime/lease-clock.ts'
+import type { RequestRef } from '../../../../src/contract.ts'
 import type { Lease, Locks } from '../../../../src/index.ts'
-import { connect } from '../../../harness/connect.ts'
+import { LeaseClock } from '../../../../src/runtime/lease-clock.ts'
 import { realRuntime } from '../../../../src/runtime/runtime.ts'
-import { createRandom } from '../../../harness/random.ts'
-import { TcpProxy } from '../../../harness/proxies/tcp-proxy.ts'
+import { connect } from '../../../harness/connect.ts'
+import { closeAfterFile, closeAfterTest } from '../../../harness/helpers/cleanup.ts'
+import { bindCommands, createRequest } from '../../../harness/helpers/commands.ts'
+import { acquireDuringOutage } from '../../../harness/helpers/outage.ts'
 import { SEED } from '../../../harness/helpers/settings.ts'
+import { TcpProxy } from '../../../harness/proxies/tcp-proxy.ts'
+import { createRandom } from '../../../harness/random.ts'
 import {
   Etcd,
   LONG_TIMEOUT,
   connectWithLongTimeout,
   readRequestKeyValue,
 } from '../../../harness/servers/etcd.ts'
-import { closeAfterFile, closeAfterTest } from '../../../harness/helpers/cleanup.ts'
-import { acquireDuringOutage } from '../../../harness/helpers/outage.ts'
-import { bindCommands, createRequest } from '../../../harness/helpers/commands.ts'
 
 const cluster = closeAfterFile(await Etcd.start())
 const admin = closeAfterFile(new EtcdClient({ endpoints: cluster.endpoints }))

@@ -5,6 +5,7 @@
  * until the newest segment is open, so none is missed. Copying would miss lines appended later, and
  * a hard link would change the link count, which the backend checks.
  */
+
 import { closeSync, fstatSync, openSync, readdirSync, readSync, writeFileSync } from 'node:fs'
 import { join } from 'node:path'
 import { setTimeout as sleep } from 'node:timers/promises'
@@ -15,8 +16,7 @@ import {
   decodeChecksummed,
   forEachLine,
 } from '../../../../src/backends/file/log-line.ts'
-import type { ReplicaState } from '../../../../src/backends/file/replica.ts'
-import { Replica } from '../../../../src/backends/file/replica.ts'
+import { Replica, type ReplicaState } from '../../../../src/backends/file/replica.ts'
 import type { WorkerContext } from '../../../harness/helpers/worker.ts'
 import { createTempDirectory } from '../../../harness/helpers/workers.ts'
 

@@ -1,4 +1,5 @@
 /** A per-test `file:` store with a fake clock, and helpers that use or corrupt it. */
+
 import {
   appendFileSync,
   mkdtempSync,
@@ -10,16 +11,14 @@ import {
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { expect, onTestFinished } from 'vitest'
-import type { Backend, LockRequest, HeldResult } from '../../../../src/contract.ts'
-import type { FileOptions } from '../../../../src/backends/file/index.ts'
-import { file } from '../../../../src/backends/file/index.ts'
+import { file, type FileOptions } from '../../../../src/backends/file/index.ts'
 import { encodeLine } from '../../../../src/backends/file/log-line.ts'
+import type { Backend, LockRequest, HeldResult } from '../../../../src/contract.ts'
 import {
   bindCommands,
   createRequest as createAnyRequest,
 } from '../../../harness/helpers/commands.ts'
-import type { FakeClock } from './fake-clock.ts'
-import { fakeClock } from './fake-clock.ts'
+import { type FakeClock, fakeClock } from './fake-clock.ts'
 
 export const TTL_MS = 10_000
 

@@ -1,4 +1,5 @@
 /** HTTP load over keep-alive connections, as a reverse proxy sends it. */
+
 import { Agent, request } from 'node:http'
 import { text } from 'node:stream/consumers'
 

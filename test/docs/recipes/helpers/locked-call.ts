@@ -1,12 +1,12 @@
 /** The tests for each example that does the application's work under a lock for an ID. */
+
 import { stripTypeScriptTypes } from 'node:module'
 import { expect, onTestFinished, test } from 'vitest'
-import type { ConnectOptions, Locks } from '../../../../src/index.ts'
-import { connect, subscribe } from '../../../../src/index.ts'
+import { connect, type ConnectOptions, type Locks, subscribe } from '../../../../src/index.ts'
 import { readCodeBlocks } from '../../../../tools/docs/pages.ts'
-import { until } from '../../../harness/helpers/until.ts'
 import { closeAfterTest } from '../../../harness/helpers/cleanup.ts'
 import { PRODUCTION_OPTIONS } from '../../../harness/helpers/production-options.ts'
+import { until } from '../../../harness/helpers/until.ts'
 import { RedisServer } from '../../../harness/servers/redis.ts'
 
 const CALLER_COUNT = 500

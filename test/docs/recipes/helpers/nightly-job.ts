@@ -1,4 +1,5 @@
 /** Lets the documented job `report` run during a test, instead of at night. */
+
 import { expect } from 'vitest'
 import type { Locks } from '../../../../src/index.ts'
 import { NOON_TIME_ZONE } from '../../../harness/helpers/jobs.ts'

@@ -1,4 +1,5 @@
 /** Runs the text of a recipe in the test's process, as one replica of a service. */
+
 import { EventEmitter } from 'node:events'
 import type { Locks, QueueOptions } from '../../../../src/index.ts'
 import { RECIPE_PAGES, readCodeBlocks } from '../../../../tools/docs/pages.ts'

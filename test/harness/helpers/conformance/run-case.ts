@@ -1,15 +1,14 @@
 /** Runs a conformance case with a TTL that is long enough for a busy machine. */
+
 import { basename } from 'node:path'
 import { setTimeout as sleep } from 'node:timers/promises'
 import { expect } from 'vitest'
 import { DEFAULT_TTL_MS, runTest } from '../../../../src/testing/conformance.ts'
 import { eventTests } from '../../../../src/testing/conformance/events.ts'
 import type { Harness, TestCases } from '../../../../src/testing/conformance/harness.ts'
-import type { BackendFixture } from '../../../../src/testing/index.ts'
-import { memoryBackend, simulatedTime } from '../../../../src/testing/index.ts'
+import { type BackendFixture, memoryBackend, simulatedTime } from '../../../../src/testing/index.ts'
 import { createBackendView } from '../backend-view.ts'
-import type { ServerClock } from './skip-time.ts'
-import { withSkippedTime } from './skip-time.ts'
+import { type ServerClock, withSkippedTime } from './skip-time.ts'
 
 /** A case tolerates a lag of a fifth of its TTL, and skipped time is free. */
 const SKIPPED_TTL_MS = 30_000

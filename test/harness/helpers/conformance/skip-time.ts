@@ -1,9 +1,9 @@
 /** Lets time pass on a real server without sleeping, so that leases can outlast any lag. */
+
 import { setTimeout as sleep } from 'node:timers/promises'
 import { afterAll, vi } from 'vitest'
 import type { Backend } from '../../../../src/contract.ts'
-import type { Clocks } from '../../../../src/runtime/runtime.ts'
-import { realRuntime } from '../../../../src/runtime/runtime.ts'
+import { type Clocks, realRuntime } from '../../../../src/runtime/runtime.ts'
 import type { BackendFixture } from '../../../../src/testing/index.ts'
 import { FakeClock } from '../../clocks/fake-clock.ts'
 

@@ -1,4 +1,5 @@
 /** Runs the conformance suite in vitest. */
+
 import { setTimeout as sleep } from 'node:timers/promises'
 import { describe, expect, test } from 'vitest'
 import type { Backend } from '../../../../src/contract.ts'
@@ -8,8 +9,7 @@ import {
   checkTryAfterCrash,
 } from '../../../../src/testing/conformance/claim-timeout.ts'
 import type { BackendFixture } from '../../../../src/testing/index.ts'
-import type { Case, CaseOptions } from './run-case.ts'
-import { classifyCases, runCase } from './run-case.ts'
+import { type Case, type CaseOptions, classifyCases, runCase } from './run-case.ts'
 
 export const CASES: readonly Case[] = await classifyCases(TEST_CASES)
 const ONE_CLAIM_TIMEOUT_CASES = await classifyCases({

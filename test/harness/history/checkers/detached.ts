@@ -9,9 +9,20 @@
  * Skips the leases that a data loss may have removed or restored, and ignores the deadlines of
  * processes whose clocks are too slow.
  */
+
 import type { CaseCounter } from '../exemptions.ts'
-import type { History, Hold, Released, Removed, TokenCall, Violation } from '../history.ts'
-import { groupBy, evidence, requestKey, trustedDeadlines } from '../history.ts'
+import {
+  evidence,
+  groupBy,
+  type History,
+  type Hold,
+  type Released,
+  type Removed,
+  requestKey,
+  type TokenCall,
+  trustedDeadlines,
+  type Violation,
+} from '../history.ts'
 import { isNearRestart } from './orphans.ts'
 
 export function detached(history: History, cases: CaseCounter): Violation[] {

@@ -6,8 +6,8 @@
  * overlap have a serial order. The checker assumes bounded clock drift and no data loss, so it may
  * report a history in which those assumptions are broken.
  */
-import type { HoldInterval, History, Violation } from '../history.ts'
-import { groupBy, evidence } from '../history.ts'
+
+import { evidence, groupBy, type History, type HoldInterval, type Violation } from '../history.ts'
 
 export function exclusion(history: History): Violation[] {
   const violations: { readonly ms: number; readonly violation: Violation }[] = []

@@ -6,8 +6,8 @@
  * pass is enough. Each accepted write must be based on the version that it replaces. The checker
  * also re-evaluates the fencing rule, and must agree with the register on every access.
  */
-import type { Access, History, Violation } from '../history.ts'
-import { groupBy } from '../history.ts'
+
+import { type Access, groupBy, type History, type Violation } from '../history.ts'
 
 export function fencedRegister(history: History, registers: ReadonlySet<string>): Violation[] {
   const violations: Violation[] = []

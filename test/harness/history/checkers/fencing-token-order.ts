@@ -8,9 +8,17 @@
  * Rules 1 and 2 apply to every mode and do not depend on clocks. Rule 3 depends on mutual
  * exclusion, and also orders concurrent requests, which rule 2 does not.
  */
+
 import { CaseCounter } from '../exemptions.ts'
-import type { Granted, History, Hold, Violation } from '../history.ts'
-import { groupBy, requestKey, evidence } from '../history.ts'
+import {
+  evidence,
+  type Granted,
+  groupBy,
+  type History,
+  type Hold,
+  requestKey,
+  type Violation,
+} from '../history.ts'
 
 interface GrantedHold extends Hold {
   readonly granted: Granted

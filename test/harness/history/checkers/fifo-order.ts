@@ -7,8 +7,15 @@
  * notified in either order. Without a log, two weaker checks remain: `fencing-token-order` checks
  * the order of exclusive grants, and no snapshot may show a request ahead of an exclusive holder.
  */
-import type { Event, DataLoss, History, Violation } from '../history.ts'
-import { groupBy, evidence } from '../history.ts'
+
+import {
+  type DataLoss,
+  type Event,
+  evidence,
+  groupBy,
+  type History,
+  type Violation,
+} from '../history.ts'
 
 interface Queue {
   readonly waiting: Map<number, Enqueued>

@@ -5,9 +5,16 @@
  * The lock has to be renewed for that, so during faults, only the time is checked in which it cannot
  * have expired.
  */
+
 import type { CaseCounter } from '../exemptions.ts'
-import type { History, Hold, HoldInterval, Violation } from '../history.ts'
-import { evidence, requestKey } from '../history.ts'
+import {
+  evidence,
+  type History,
+  type Hold,
+  type HoldInterval,
+  requestKey,
+  type Violation,
+} from '../history.ts'
 import { exclusion } from './exclusion.ts'
 
 export interface GraceOptions {

@@ -5,8 +5,8 @@
  * The limit grows with a round trip that the same client made at the same time, and single slow
  * handovers are ignored. A busy machine can therefore hide a violation, but does not cause one.
  */
-import type { TimedHandover, History, Violation } from '../history.ts'
-import { groupBy } from '../history.ts'
+
+import { groupBy, type History, type TimedHandover, type Violation } from '../history.ts'
 
 /**
  * The allowance beyond the round trips. It is longer than the poll interval on a backend without

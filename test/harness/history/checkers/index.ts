@@ -1,23 +1,21 @@
 /** Runs all checkers on a history. */
+
 import { CaseCounter } from '../exemptions.ts'
 import type { History, Violation } from '../history.ts'
-import { serverGrant } from './server-grant.ts'
 import { detached } from './detached.ts'
 import { exclusion } from './exclusion.ts'
+import { fencedRegister } from './fenced-register.ts'
 import { fencingTokenOrder } from './fencing-token-order.ts'
 import { fifoOrder } from './fifo-order.ts'
-import { fencedRegister } from './fenced-register.ts'
-import type { GraceOptions } from './grace.ts'
-import { grace } from './grace.ts'
+import { grace, type GraceOptions } from './grace.ts'
 import { handover } from './handover.ts'
-import type { LivenessOptions } from './liveness.ts'
-import { liveness } from './liveness.ts'
-import { lockDelay } from './lock-delay.ts'
-import { overload } from './overload.ts'
-import { orphans } from './orphans.ts'
 import { leaks } from './leaks.ts'
-import type { LossDetectionOptions } from './loss-detection.ts'
-import { lossDetection } from './loss-detection.ts'
+import { liveness, type LivenessOptions } from './liveness.ts'
+import { lockDelay } from './lock-delay.ts'
+import { lossDetection, type LossDetectionOptions } from './loss-detection.ts'
+import { orphans } from './orphans.ts'
+import { overload } from './overload.ts'
+import { serverGrant } from './server-grant.ts'
 
 export interface CheckOptions extends GraceOptions, LivenessOptions, LossDetectionOptions {
   /** The names of the registers that check fencing tokens. Other registers may lose updates. */

@@ -2,8 +2,8 @@
  * Checks for leaks: after all clients have closed and the longest TTL has passed, no request, timer
  * or subscription remains. Also checks that a retained request is never extended.
  */
-import type { Event, History, Violation } from '../history.ts'
-import { requestKey } from '../history.ts'
+
+import { type Event, type History, requestKey, type Violation } from '../history.ts'
 
 /** The allowance for rounding, and for drift of the server's clock over one retention period. */
 const SLACK_MS = 5

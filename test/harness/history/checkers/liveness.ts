@@ -6,9 +6,19 @@
  * it. Its grant must then arrive at once and with its full TTL, and its release or cancellation must
  * take effect at once. This finds a lost wakeup, which polling would otherwise hide.
  */
+
 import type { CaseCounter } from '../exemptions.ts'
-import type { Enqueued, Event, History, Hold, ServerGranted, Violation } from '../history.ts'
-import { evidence, groupBy, requestKey } from '../history.ts'
+import {
+  type Enqueued,
+  type Event,
+  evidence,
+  groupBy,
+  type History,
+  type Hold,
+  requestKey,
+  type ServerGranted,
+  type Violation,
+} from '../history.ts'
 
 export interface LivenessOptions {
   /** The limit from the start of an acquisition, or the last fault if later, to its outcome. */

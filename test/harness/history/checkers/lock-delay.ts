@@ -8,9 +8,16 @@
  * A busy machine only makes grants later, and shows in the history as pauses, so it causes no
  * violation. A lost detached lease ends with the data loss, and so overlaps with nothing.
  */
+
 import type { CaseCounter } from '../exemptions.ts'
-import type { DataLoss, History, Hold, NewServer, Violation } from '../history.ts'
-import { evidence } from '../history.ts'
+import {
+  type DataLoss,
+  evidence,
+  type History,
+  type Hold,
+  type NewServer,
+  type Violation,
+} from '../history.ts'
 import { exclusion } from './exclusion.ts'
 
 /** The 2 s of the guarantees, less the rounding of timers and of the server's clock. */

@@ -10,9 +10,18 @@
  * - A lease whose request was removed, for example by a force release, is never renewed again.
  * - A backend that notifies holders of removed requests does so within `removalNoticeMs`.
  */
+
 import type { CaseCounter } from '../exemptions.ts'
-import type { Event, History, Hold, Violation } from '../history.ts'
-import { getEndedAt, requestKey, evidence, getDataLossesAt } from '../history.ts'
+import {
+  type Event,
+  evidence,
+  getDataLossesAt,
+  getEndedAt,
+  type History,
+  type Hold,
+  requestKey,
+  type Violation,
+} from '../history.ts'
 
 export interface LossDetectionOptions {
   /** The allowance for one event loop tick and rounding, in milliseconds. */

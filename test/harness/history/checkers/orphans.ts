@@ -5,9 +5,9 @@
  * creates an orphaned holder that blocks the queue until it expires, which only a snapshot of the
  * queue reveals.
  */
+
 import type { CaseCounter } from '../exemptions.ts'
-import type { History, Violation } from '../history.ts'
-import { evidence } from '../history.ts'
+import { evidence, type History, type Violation } from '../history.ts'
 
 /**
  * PostgreSQL flushes a release up to 600 ms after acknowledging it. If the server crashes before

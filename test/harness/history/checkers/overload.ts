@@ -1,6 +1,6 @@
 /** Checks that overload only makes callers wait: no call fails, and no held lock is lost. */
-import type { History, Violation } from '../history.ts'
-import { evidence } from '../history.ts'
+
+import { evidence, type History, type Violation } from '../history.ts'
 
 export function overload({ events, holds }: History): Violation[] {
   const violations: Violation[] = []

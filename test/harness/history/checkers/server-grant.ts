@@ -6,9 +6,17 @@
  * request. It checks nothing without a server log, and skips requests that the server lost or an
  * operator force-released.
  */
+
 import type { CaseCounter } from '../exemptions.ts'
-import type { Event, Hold, History, Violation } from '../history.ts'
-import { requestKey, evidence, getDataLossesAt } from '../history.ts'
+import {
+  type Event,
+  evidence,
+  getDataLossesAt,
+  type History,
+  type Hold,
+  requestKey,
+  type Violation,
+} from '../history.ts'
 
 /** The largest error of the log's clock, plus rounding, in milliseconds. */
 const SLACK_MS = 5
