@@ -51,7 +51,7 @@ export const COUNT_KNOBS: KnobTable = {
   'core/lease/data-loss-monitor.ts': { PROBES_PER_CHECK: [1, 2] },
   'core/lease/lease-renewer.ts': { TARGET_BATCH_SIZE: [2], JITTER_THRESHOLD: [0, 2] },
   'core/lease/release-replayer.ts': { BATCH_SIZE: [1, 2] },
-  'core/shutdown.ts': { REJECTIONS_PER_TICK: [1] },
+  'core/shutdown/shutdown.ts': { REJECTIONS_PER_TICK: [1] },
   'core/dispatch/dispatcher.ts': { EAGER_BATCH_SIZE: [2, 3] },
   'core/dispatch/shard-breaker.ts': { MAX_TRIAL_COMMANDS: [1] },
   'core/dispatch/progress-tracker.ts': { PING_NAME_COUNT: [2] },

@@ -2,15 +2,15 @@
  * Ends a client's waiters and leases: on `close()`, on a signal, or when the event loop runs empty.
  */
 
-import type { BackendPolicy } from '../contract.ts'
-import { ClosedError } from '../errors/errors.ts'
-import type { Log } from '../log/log.ts'
-import { nextLoopIteration } from '../runtime/next-tick.ts'
-import type { Timing } from '../runtime/timing.ts'
-import { formatDuration } from '../util/format.ts'
-import { LinkedList } from '../util/linked-list.ts'
-import type { LeaseHandle } from './lease/lease.ts'
-import type { Releaser } from './lease/releaser.ts'
+import type { BackendPolicy } from '../../contract.ts'
+import { ClosedError } from '../../errors/errors.ts'
+import type { Log } from '../../log/log.ts'
+import { nextLoopIteration } from '../../runtime/next-tick.ts'
+import type { Timing } from '../../runtime/timing.ts'
+import { formatDuration } from '../../util/format.ts'
+import { LinkedList } from '../../util/linked-list.ts'
+import type { LeaseHandle } from '../lease/lease.ts'
+import type { Releaser } from '../lease/releaser.ts'
 
 /** After this many calls on a closed client, the next rejection waits for an event loop iteration. */
 const REJECTIONS_PER_TICK = 16

@@ -1,8 +1,8 @@
 import { subscribe, unsubscribe } from 'node:diagnostics_channel'
 import { expect, test } from 'vitest'
-import type { Command, CommandResult } from '../../src/contract.ts'
-import { executeSingle, interceptCommands } from '../harness/helpers/commands.ts'
-import { trackOutcome, createWorld } from '../harness/helpers/world.ts'
+import type { Command, CommandResult } from '../../../src/contract.ts'
+import { executeSingle, interceptCommands } from '../../harness/helpers/commands.ts'
+import { trackOutcome, createWorld } from '../../harness/helpers/world.ts'
 
 test('an acquire during close() is rejected, and leaves no request behind', async () => {
   const { locks, calls, isFree } = createWorld()

@@ -2,13 +2,13 @@
 
 import type { EventEmitter } from 'node:events'
 import { expect, onTestFinished, test, vi } from 'vitest'
-import { LOCAL_POLICY } from '../../src/backends/file/policy.ts'
-import { ClosedError } from '../../src/errors/errors.ts'
-import { pollForSignals } from '../../src/runtime/next-tick.ts'
-import { realRuntime, sleepFor } from '../../src/runtime/runtime.ts'
-import { connect } from '../harness/connect.ts'
-import { createBackendView } from '../harness/helpers/backend-view.ts'
-import { createWorld, trackOutcome } from '../harness/helpers/world.ts'
+import { LOCAL_POLICY } from '../../../src/backends/file/policy.ts'
+import { ClosedError } from '../../../src/errors/errors.ts'
+import { pollForSignals } from '../../../src/runtime/next-tick.ts'
+import { realRuntime, sleepFor } from '../../../src/runtime/runtime.ts'
+import { connect } from '../../harness/connect.ts'
+import { createBackendView } from '../../harness/helpers/backend-view.ts'
+import { createWorld, trackOutcome } from '../../harness/helpers/world.ts'
 
 const SIGNALS = ['SIGINT', 'SIGTERM', 'SIGUSR2']
 const emitter: EventEmitter = process

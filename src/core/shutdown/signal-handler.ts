@@ -2,10 +2,10 @@
 
 import { constants } from 'node:os'
 import { inspect } from 'node:util'
-import { getErrorCode } from '../errors/error-info.ts'
-import { onBeforeExit } from '../runtime/before-exit.ts'
-import { nextTick, nextLoopIteration, pollForSignals } from '../runtime/next-tick.ts'
-import { sleepFor, realRuntime } from '../runtime/runtime.ts'
+import { getErrorCode } from '../../errors/error-info.ts'
+import { onBeforeExit } from '../../runtime/before-exit.ts'
+import { nextTick, nextLoopIteration, pollForSignals } from '../../runtime/next-tick.ts'
+import { sleepFor, realRuntime } from '../../runtime/runtime.ts'
 
 /** The signals that start a graceful shutdown, as sent by Ctrl-C, a service manager and nodemon. */
 const SIGNALS = ['SIGINT', 'SIGTERM', 'SIGUSR2'] as const

@@ -1,5 +1,5 @@
 import { expect, test } from 'vitest'
-import { trackOutcome, collectWarnings, createWorld } from '../harness/helpers/world.ts'
+import { trackOutcome, collectWarnings, createWorld } from '../../harness/helpers/world.ts'
 
 /** Returns a promise that resolves when the test calls `resolve`. */
 function createDeferred(): { readonly promise: Promise<void>; resolve(): void } {
