@@ -4,10 +4,13 @@
  * It has run only on the emulator dynalite, never on AWS. Mutual exclusion depends on the accuracy
  * of DynamoDB's `Date` header. See docs/dynamodb.md for the table, the IAM policy and the limits.
  */
-import type { DynamoDBClient, DynamoDBServiceException } from '@aws-sdk/client-dynamodb'
-import { GetItemCommand, PutItemCommand } from '@aws-sdk/client-dynamodb'
-import type { Store } from 'holdfast/store'
-import { BackendError } from 'holdfast/store'
+import {
+  GetItemCommand,
+  PutItemCommand,
+  type DynamoDBClient,
+  type DynamoDBServiceException,
+} from '@aws-sdk/client-dynamodb'
+import { BackendError, type Store } from 'holdfast/store'
 
 /** By default, the SDK waits forever, so dead connections would fill the client's pool. */
 const REQUEST_TIMEOUT_MS = 5000

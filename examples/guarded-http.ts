@@ -6,8 +6,7 @@
 import { createServer } from 'node:http'
 import type { AddressInfo } from 'node:net'
 import { DatabaseSync } from 'node:sqlite'
-import type { Lease } from 'holdfast'
-import { connect } from 'holdfast'
+import { connect, type Lease } from 'holdfast'
 import { sqlGuard } from 'holdfast/fencing'
 
 // The server.

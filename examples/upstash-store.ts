@@ -5,8 +5,7 @@
  * locks with a `redis:` URL, even in the same database. See docs/upstash.md for the limits.
  */
 import type { Redis } from '@upstash/redis'
-import type { ErrorRule, Store } from 'holdfast/store'
-import { classifyError } from 'holdfast/store'
+import { classifyError, type ErrorRule, type Store } from 'holdfast/store'
 
 /** Leases expire by the server's clock. The `=` keeps the client from parsing a string as JSON. */
 const READ_SCRIPT = `

@@ -10,59 +10,38 @@ import { globSync, readFileSync } from 'node:fs'
 import { dirname, join, normalize } from 'node:path/posix'
 import { expect, test } from 'vitest'
 
-const BASE = 'contract|errors|util/.*|runtime/.*'
-const SHARED = 'backend-kit/.*'
-const ENGINE = 'backends/engine/.*'
-/** Others import a backend by its index.ts or definition.ts, and its URL format by its url.ts. */
-const BACKENDS = `${SHARED}|backends/\\w+/(?:index|definition|url)`
-const ETCD_BASE = `${BASE}|${SHARED}|backends/etcd/key-space`
-const REDIS_BASE = `${BASE}|${ENGINE}|${SHARED}|backends/redis/(?:errors|url)`
-/** Only `drivers/index.ts` imports the adapters. */
-const REDIS_DRIVERS = 'backends/redis/drivers/(?:clients|connection|index|load-driver|options)'
-const FEATURES = 'core/.*|admin/.*|primitives/.*|jobs/.*'
-const LIBRARY = `${BASE}|${ENGINE}|${FEATURES}|${BACKENDS}|telemetry/subscribe|http-status|index|locks|entries/(?:api|config|connect|create-connect|entry-point)`
-
 /**
- * What each folder or file may import, apart from its own folder. The first matching row counts.
+ * The rows of the table in CONTRIBUTING.md. A folder may import itself, the folders before it in its
+ * row, and the rows in `above`. Folders that are joined by `|` import none of each other.
  */
-const RULES: readonly (readonly [files: RegExp, imports: string])[] = [
-  [/^(?:errors$|util\/)/, 'contract|errors|util/.*'],
-  [/^backends\/(?:engine|shared)\//, BASE],
-  [/^runtime\//, 'util/heap'],
-  [/^core\/(?:request|transport)\//, BASE],
-  [/^core\/lease\//, `${BASE}|core/(?:request|transport)/.*`],
-  [/^core\/(?:shutdown|signal-handler)$/, `${BASE}|core/lease/.*`],
-  [/^core\/wait\//, `${BASE}|core/(?:request|transport|lease)/.*|core/shutdown`],
-  [/^core\//, `${BASE}|core/.*`],
-  [/^admin\/(?:admin|status)$/, `${BASE}|${FEATURES}`],
-  [/^admin\//, `${BASE}|core/.*`],
-  [/^(?:primitives|jobs)\//, `${BASE}|core/.*|primitives/.*`],
-  [/^backends\/(?:mysql\/|mongodb\/|file\/network-fs)/, `${BASE}|backends/(?:shared|cas)/.*`],
-  [/^backends\/etcd\/key-space$/, 'nothing'],
-  [/^backends\/etcd\/grpc\//, ETCD_BASE],
-  [/^backends\/etcd\/queue\//, `${ETCD_BASE}|backends/etcd/grpc/.*`],
-  [/^backends\/etcd\/notifications\//, `${ETCD_BASE}|backends/etcd/(?:queue|grpc)/.*`],
-  [/^backends\/etcd\/requests\//, `${ETCD_BASE}|backends/etcd/(?:notifications|queue|grpc)/.*`],
-  [/^backends\/redis\/drivers\//, REDIS_BASE],
-  [/^backends\/redis\/queue\//, `${REDIS_BASE}|${REDIS_DRIVERS}`],
-  [/^backends\/redis\/topology\//, `${REDIS_BASE}|${REDIS_DRIVERS}|backends/redis/queue/.*`],
-  [
-    /^backends\/redis\/diagnostics\//,
-    `${REDIS_BASE}|${REDIS_DRIVERS}|backends/redis/(?:queue|topology)/.*`,
-  ],
-  [/^backends\//, `${BASE}|${ENGINE}|${SHARED}`],
-  [
-    /^fencing\//,
-    `${BASE}|core/.*|${BACKENDS}|backends/\\w+/connection|backends/redis/drivers/(?:clients|connection|index)|backends/redis/errors|backends/etcd/key-space`,
-  ],
-  [/^(?:http-status|index|locks|entries\/|telemetry\/|testing\/|ui\/)/, LIBRARY],
-  // Like a custom store, these reach the client only through `holdfast/store`.
-  [/^stores\//, `entries/store|${SHARED}`],
-  [/^cli\/kubernetes-backend$/, 'contract|entries/store|backends/kubernetes/(?:store|kubeconfig)'],
-  [/^cli\//, `${LIBRARY}|ui/.*`],
-  [/^/, 'nothing'],
-]
-const WITHOUT_NODE = /^(?:contract|errors|util\/|backends\/engine\/|backends\/shared\/(?!platform))/
+const ROWS: Readonly<Record<string, { readonly folders: string; readonly above?: string }>> = {
+  leaves: { folders: 'contract|util' },
+  base: { folders: 'errors|runtime command log validation', above: 'leaves' },
+  core: {
+    folders: 'core/request|core/dispatch core/lease core/shutdown core/wait core',
+    above: 'leaves base',
+  },
+  features: { folders: 'primitives jobs admin locks', above: 'leaves base core' },
+  toolkit: { folders: 'queue|backend-kit store', above: 'leaves base' },
+  backends: { folders: 'backends', above: 'leaves base toolkit' },
+  fencing: { folders: 'fencing', above: 'leaves base core toolkit backends' },
+  api: {
+    folders: 'telemetry connect entry-points index',
+    above: 'leaves base core features toolkit backends',
+  },
+  tools: { folders: 'testing|ui cli', above: 'leaves base core features toolkit backends api' },
+}
+/** The layers within a backend, in the same notation. The files at its top may import all of them. */
+const BACKEND_LAYERS: Readonly<Record<string, string>> = {
+  etcd: 'grpc queue notifications requests',
+  redis: 'drivers queue topology diagnostics',
+}
+/** What the rows above `fencing` may import of a backend. */
+const BACKEND_SURFACE = /^backends\/\w+\/(?:index|definition|url)$/
+/** A guard shares a backend's drivers, errors and namespaces, but not its queue. */
+const BACKEND_FOR_GUARDS = /^backends\/\w+\/(?:drivers\/)?[^/]+$/
+const DRIVER_ADAPTER = /\/drivers\/(?:ioredis|node-redis)/
+const WITHOUT_NODE = /^(?:contract|command|util|errors|log|queue|backend-kit)\b/
 
 /**
  * Packages of the user, our dependencies, and a module that only Bun has, with the files that may
@@ -90,18 +69,44 @@ function resolveImport(file: string, target: string): string {
   return normalize(join(dirname(file), target)).replace(/\.ts$/, '')
 }
 
+/** Whether `later` comes after `earlier` in a list such as `a|b c`. */
+function isAfter(order: string, later: string, earlier: string): boolean {
+  const findIndex = (name: string) =>
+    order.split(' ').findIndex((each) => each.split('|').includes(name))
+  return findIndex(earlier) !== -1 && findIndex(earlier) < findIndex(later)
+}
+
+/** Returns the folder of a file, or the name of a file at the top of `src/`, and its row. */
+function locate(file: string): { readonly folder: string; readonly row: string | undefined } {
+  const [folder = ''] = /^core\/[^/]+(?=\/)|^[^/]+/.exec(file) ?? []
+  const row = Object.keys(ROWS).find((name) => ROWS[name]!.folders.split(/[ |]/).includes(folder))
+  return { folder, row }
+}
+
+function mayImportWithinBackends(file: string, path: string): boolean {
+  const [, backend = '', layer = '', isInLayer] = file.split('/')
+  const [, targetBackend, targetLayer = '', isTargetInLayer] = path.split('/')
+  if (backend !== targetBackend) return false
+  if (!isInLayer || layer === targetLayer) return true
+  if (!isTargetInLayer) return !/^(?:index|definition|backend)$/.test(targetLayer)
+  return isAfter(BACKEND_LAYERS[backend] ?? '', layer, targetLayer)
+}
+
 /** @param file its path in `src/`, without the ending */
 function mayImport(file: string, target: string): boolean {
   if (target.startsWith('node:')) return !WITHOUT_NODE.test(file)
   if (!target.startsWith('.')) return PACKAGES[file]?.split('|').includes(target) ?? false
   const path = resolveImport(file, target)
-  const [ownFolder] =
-    /^(?:backends\/(?:etcd\/|redis\/)?|stores\/|core\/|(?!core\/))\w+\//.exec(file) ?? []
-  const [, imports] = RULES.find(([files]) => files.test(file))!
-  return (
-    (ownFolder !== undefined && path.startsWith(ownFolder)) ||
-    new RegExp(`^(?:${imports})$`).test(path)
-  )
+  const [from, to] = [locate(file), locate(path)]
+  if (!from.row || !to.row) return false
+  if (to.row === 'backends') {
+    if (DRIVER_ADAPTER.test(path) && dirname(file) !== dirname(path)) return false
+    if (from.row === 'backends') return mayImportWithinBackends(file, path)
+    if (!(from.row === 'fencing' ? BACKEND_FOR_GUARDS : BACKEND_SURFACE).test(path)) return false
+  }
+  const { folders, above = '' } = ROWS[from.row]!
+  if (from.row !== to.row) return above.split(' ').includes(to.row)
+  return from.folder === to.folder || isAfter(folders, from.folder, to.folder)
 }
 
 /**
@@ -153,9 +158,9 @@ test('every import in src/ keeps the rules of its folder', () => {
 
 test.each([
   ['core/lease/lease', '../../primitives/mutex.ts'],
-  ['core/lease/lease', '../wait/acquire.ts'],
+  ['core/lease/lease', '../wait/acquire-loop.ts'],
   ['core/dispatch/dispatcher', '../lease/releaser.ts'],
-  ['core/shutdown', './wait/acquire.ts'],
+  ['core/shutdown/shutdown', '../wait/acquire-loop.ts'],
   ['core/deadlock-detector', '../primitives/mutex.ts'],
   ['backends/etcd/grpc/watches', '../queue/keys.ts'],
   ['backends/etcd/queue/queues', '../notifications/key-watch.ts'],
@@ -170,10 +175,15 @@ test.each([
   ['jobs/coordinator', '../telemetry/subscribe.ts'],
   ['backends/file/index', '../memory/index.ts'],
   ['fencing/redis', '../backends/redis/queue/notifications.ts'],
-  ['backends/engine/lock-table', 'node:path'],
+  ['queue/lock-table', 'node:path'],
   ['core/lease/lease', 'ioredis'],
-  ['backends/kubernetes/store', '../../errors.ts'],
-  ['backends/kubernetes/index', '../../entries/entry-point.ts'],
+  ['backends/kubernetes/store', '../../entry-points/store.ts'],
+  ['util/format', '../errors/errors.ts'],
+  ['util/format', '../contract.ts'],
+  ['store/backend', '../backends/mysql/index.ts'],
+  ['connect/connect', '../backends/redis/queue/batch.ts'],
+  ['unlisted/file', '../contract.ts'],
+  ['backends/kubernetes/index', '../../connect/select-backend.ts'],
 ])('%s may not import %s', (file, target) => {
   expect(mayImport(file, target)).toBe(false)
 })

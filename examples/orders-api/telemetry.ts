@@ -1,8 +1,7 @@
 /** Logs and traces. Both go to stdout as JSON lines, so the example needs no collector. */
 import { context, trace } from '@opentelemetry/api'
 import { AsyncLocalStorageContextManager } from '@opentelemetry/context-async-hooks'
-import type { SpanExporter } from '@opentelemetry/sdk-trace'
-import { TracerProvider, BatchSpanProcessor } from '@opentelemetry/sdk-trace'
+import { TracerProvider, BatchSpanProcessor, type SpanExporter } from '@opentelemetry/sdk-trace'
 import { pino } from 'pino'
 
 export const logger = pino({

@@ -7,10 +7,10 @@ import type {
   BackendEvent,
   CommandResult,
   ConnectionActivity,
+  PartlyListedBackend,
   QueueSnapshot,
   TaskScheduler,
 } from '../contract.ts'
-import type { PartlyListedBackend } from '../util/partly-listed-backend.ts'
 import { closedError } from './errors.ts'
 import { Listeners } from './listeners.ts'
 

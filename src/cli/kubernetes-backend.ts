@@ -1,7 +1,7 @@
 /** The backend for a `kubernetes:` URL, which the main entry point does not include. */
 
-import { parseKubernetesUrl } from '../backends/kubernetes/kubeconfig.ts'
-import { createKubernetesStore } from '../backends/kubernetes/store.ts'
+import { createKubernetesStore } from '../backends/kubernetes/index.ts'
+import { parseKubernetesUrl } from '../backends/kubernetes/url.ts'
 import type { Backend } from '../contract.ts'
 import { createBackend } from '../entry-points/store.ts'
 

@@ -1,11 +1,10 @@
 /** Wires the services of one client together. Each service receives only what it uses. */
 
-import type { BackendPolicy } from '../contract.ts'
+import type { PartlyListedBackend, BackendPolicy } from '../contract.ts'
 import type { Log } from '../log/log.ts'
 import type { Runtime } from '../runtime/runtime.ts'
 import type { TimerHandle } from '../runtime/timer-queue.ts'
 import { Timing } from '../runtime/timing.ts'
-import type { PartlyListedBackend } from '../util/partly-listed-backend.ts'
 import { Dispatcher, type DispatcherLimits } from './dispatch/dispatcher.ts'
 import { Retrier } from './dispatch/retrier.ts'
 import { DataLossMonitor } from './lease/data-loss-monitor.ts'

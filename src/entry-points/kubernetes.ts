@@ -5,13 +5,12 @@
  * @module holdfast/kubernetes
  */
 
-import { isKubeConfig, parseKubernetesUrl } from '../backends/kubernetes/kubeconfig.ts'
-import type { KubeConfigLike } from '../backends/kubernetes/load-config.ts'
-import { createKubernetesStore } from '../backends/kubernetes/store.ts'
+import { createKubernetesStore, type KubeConfigLike } from '../backends/kubernetes/index.ts'
+import { isKubeConfig, parseKubernetesUrl } from '../backends/kubernetes/url.ts'
 import { type Connect, createConnect } from './store.ts'
 
 export * from './store.ts'
-export type { KubeConfigLike } from '../backends/kubernetes/load-config.ts'
+export type { KubeConfigLike } from '../backends/kubernetes/index.ts'
 
 /**
  * Creates a lock client that keeps each lock in a Lease. It shares its locks with the clients of the

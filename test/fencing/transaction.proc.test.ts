@@ -13,8 +13,7 @@ import { drizzle as drizzleMysql } from 'drizzle-orm/mysql2'
 import { drizzle } from 'drizzle-orm/node-postgres'
 import { integer, pgTable } from 'drizzle-orm/pg-core'
 import express from 'express'
-import createKnex from 'knex'
-import type { Knex } from 'knex'
+import createKnex, { type Knex } from 'knex'
 import {
   CamelCasePlugin,
   CompiledQuery,

@@ -1,11 +1,11 @@
 import dns from 'node:dns'
-import type { ClientRequest, IncomingMessage } from 'node:http'
-import http from 'node:http'
+import http, { type ClientRequest, type IncomingMessage } from 'node:http'
 import https from 'node:https'
 import { json, text } from 'node:stream/consumers'
 import { setTimeout as sleep } from 'node:timers/promises'
-import { type BackendError, classifyError } from '../../entry-points/store.ts'
-import type { Credentials } from './kubeconfig.ts'
+import type { BackendError } from '../../errors/errors.ts'
+import { classifyError } from '../../store/index.ts'
+import type { Credentials } from './credentials.ts'
 
 /** The server ends each watch after this long, so a longer silence means a dead connection. */
 export const WATCH_DURATION_MS = 60_000

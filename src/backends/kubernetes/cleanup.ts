@@ -1,4 +1,4 @@
-import type { Store } from '../../entry-points/store.ts'
+import type { Store } from '../../store/index.ts'
 import type { ApiClient } from './api-client.ts'
 import { DELETE_AT, LEASES, RETENTION_MS, getDocumentName, listPage } from './lease.ts'
 

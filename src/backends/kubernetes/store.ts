@@ -1,16 +1,11 @@
 import { createInterface } from 'node:readline'
 import { setTimeout as sleep } from 'node:timers/promises'
-import {
-  BackendError,
-  createWatch,
-  type Diagnostic,
-  type ReadResult,
-  type Store,
-  type WriteRequest,
-} from '../../entry-points/store.ts'
+import type { Diagnostic } from '../../contract.ts'
+import { BackendError } from '../../errors/errors.ts'
+import { createWatch, type ReadResult, type Store, type WriteRequest } from '../../store/index.ts'
 import { ApiClient, WATCH_DURATION_MS } from './api-client.ts'
 import { cleanUpNextPage, startsCleanup } from './cleanup.ts'
-import { Credentials, type KubernetesTarget } from './kubeconfig.ts'
+import { Credentials } from './credentials.ts'
 import {
   DELETE_AT,
   getDocumentName,
@@ -20,6 +15,7 @@ import {
   RETENTION_MS,
   toLeaseName,
 } from './lease.ts'
+import { type KubernetesTarget } from './url.ts'
 
 /** The `Date` header has whole seconds, and the clocks of API servers may differ by another one. */
 const MAX_CLOCK_SKEW_MS = 2000

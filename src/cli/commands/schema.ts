@@ -1,7 +1,6 @@
 /** `holdfast schema`: prints the SQL schema, for teams that manage their own migrations. */
 
 import { DEFAULT_TABLE, parseMysqlUrl } from '../../backends/mysql/url.ts'
-import { DEFAULT_SCHEMA } from '../../backends/postgres/namespace.ts'
 import { type CliCommand, COMMON_OPTIONS, defineCommand } from '../args.ts'
 import { usageError } from '../exit.ts'
 import { printOrThrow } from '../output.ts'
@@ -39,7 +38,7 @@ export const schema: CliCommand = defineCommand({
 
 async function formatPostgresSql(url = ''): Promise<string> {
   const { findSchemaName } = await import('../../backends/postgres/url.ts')
-  const { buildMigration } = await import('../../backends/postgres/index.ts')
+  const { buildMigration, DEFAULT_SCHEMA } = await import('../../backends/postgres/index.ts')
   return buildMigration(findSchemaName(url) ?? DEFAULT_SCHEMA)
 }
 

@@ -10,7 +10,7 @@ import { delimiter, dirname, join, resolve } from 'node:path'
 import { inspect, promisify } from 'node:util'
 import { afterAll, afterEach, beforeAll, beforeEach, describe, expect, test, vi } from 'vitest'
 import { ApiClient } from '../../../src/backends/kubernetes/api-client.ts'
-import { Credentials } from '../../../src/backends/kubernetes/kubeconfig.ts'
+import { Credentials } from '../../../src/backends/kubernetes/credentials.ts'
 import { connect } from '../../../src/entry-points/kubernetes.ts'
 import { findServer } from '../../../tools/servers.mjs'
 import { closeAfterTest } from '../../harness/helpers/cleanup.ts'
@@ -341,7 +341,7 @@ describe.skipIf(!KUBECTL || KubernetesServer.isMissing())('on an API server', ()
     const program = `
       import { spawnSync } from 'node:child_process'
       import { ApiClient } from '${import.meta.resolve('../../../src/backends/kubernetes/api-client.ts')}'
-      import { Credentials } from '${import.meta.resolve('../../../src/backends/kubernetes/kubeconfig.ts')}'
+      import { Credentials } from '${import.meta.resolve('../../../src/backends/kubernetes/credentials.ts')}'
       const askHoldfast = () => new ApiClient(new Credentials({}))
         .call({ verb: 'list', path: '/api/v1/namespaces/{namespace}/secrets' })
         .catch((error) => error.message)

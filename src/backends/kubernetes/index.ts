@@ -1,0 +1,4 @@
+/** The Kubernetes backend: a store that keeps each lock in a Lease. */
+
+export type { KubeConfigLike } from './load-config.ts'
+export { createKubernetesStore } from './store.ts'
