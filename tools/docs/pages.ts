@@ -8,6 +8,8 @@ export interface CodeBlock {
   /** The line number of its first line of code. */
   readonly line: number
   readonly language: string
+  /** What follows `id=` on its fence. Tests find a block by it, so pages can be rewritten freely. */
+  readonly id: string | undefined
   /** Whether the block is tagged `hosts`: a multi-machine recipe that test/docs/recipes runs. */
   readonly isMultiHost: boolean
   readonly code: string
@@ -52,27 +54,53 @@ export function readPage(page: string): string {
   return readFileSync(page, 'utf8')
 }
 
-export function readCodeBlocks(page: string): CodeBlock[] {
+/** Returns all blocks of a page, each with the tags that follow its language. */
+function readTaggedBlocks(page: string): (CodeBlock & { readonly tags: readonly string[] })[] {
   const lines = readPage(page).split('\n')
-  const blocks: CodeBlock[] = []
+  const blocks = []
   for (let index = 0; index < lines.length; index += 1) {
     const info = /^```(.*)$/.exec(lines[index]!)?.[1]
     if (info === undefined) continue
-    const [language = '', tag] = info.split(' ')
+    const [language = '', ...tags] = info.split(' ')
     const end = lines.indexOf('```', index + 1)
     if (end === -1) throw new Error(`${page}:${index + 1}: the block has no end`)
-    // An excerpt cannot run by itself, and a Worker needs workerd. test/docs/examples checks both.
-    if (tag !== 'excerpt' && tag !== 'worker')
-      blocks.push({
-        page,
-        line: index + 2,
-        language,
-        isMultiHost: tag === 'hosts',
-        code: lines.slice(index + 1, end).join('\n'),
-      })
+    blocks.push({
+      page,
+      line: index + 2,
+      language,
+      id: tags.find((tag) => tag.startsWith('id='))?.slice('id='.length),
+      tags,
+      isMultiHost: tags.includes('hosts'),
+      code: lines.slice(index + 1, end).join('\n'),
+    })
     index = end
   }
   return blocks
+}
+
+/** Omits excerpts, which cannot run by themselves, and Workers, which need workerd. */
+export function readCodeBlocks(page: string): CodeBlock[] {
+  return readTaggedBlocks(page).filter(
+    ({ tags }) => !tags.includes('excerpt') && !tags.includes('worker'),
+  )
+}
+
+/** The pages whose blocks can have an ID. The Chinese pages repeat the IDs of the English ones. */
+const snippetPages = documents.filter((path) => !/^docs\/(?:api|zh)\//.test(path))
+let blocksById: ReadonlyMap<string | undefined, readonly CodeBlock[]> | undefined
+
+/** Returns the block whose fence has `id=ID`, on whichever page it is. */
+export function findSnippet(id: string): CodeBlock {
+  blocksById ??= Map.groupBy(snippetPages.flatMap(readTaggedBlocks), (block) => block.id)
+  const [block, ...others] = blocksById.get(id) ?? []
+  if (!block || others.length > 0)
+    throw new Error(`${block ? 'several blocks have' : 'no block has'} id=${id} on its fence`)
+  return block
+}
+
+/** Returns the code of {@link findSnippet}'s block. */
+export function readSnippet(id: string): string {
+  return findSnippet(id).code
 }
 
 export function readProse(page: string): string {
