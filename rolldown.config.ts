@@ -13,7 +13,7 @@ import { mkdirSync, readFileSync, writeFileSync } from 'node:fs'
 import { dirname, join } from 'node:path'
 import { build, defineConfig, type Plugin } from 'rolldown'
 import { dts } from 'rolldown-plugin-dts'
-import { CheckedReplacer, type Replacement } from './tools/checked-replacer.ts'
+import { CheckedReplacer, type Replacement } from './tools/build/checked-replacer.ts'
 import { generateManPage } from './tools/docs/manual.ts'
 
 const { exports } = JSON.parse(readFileSync('package.json', 'utf8')) as {

@@ -13,10 +13,10 @@
 import { execFileSync } from 'node:child_process'
 import { writeFileSync } from 'node:fs'
 import { parseScriptArgs } from '../test/harness/processes/parse-script-args.ts'
+import { generateProto, PROTO_DIRECTORY } from './build/proto.ts'
 import { generateFiles } from './docs/manual.ts'
 import { recordDemo } from './docs/record-demo.ts'
 import { installPackages } from './packages.mjs'
-import { generateProto, PROTO_DIRECTORY } from './proto.ts'
 
 function runScript(path: string): void {
   execFileSync(process.execPath, [path], { stdio: 'inherit' })

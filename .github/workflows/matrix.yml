@@ -1,4 +1,4 @@
-# One job for each row of tools/matrix.mjs. A row that fails prints the command that repeats it.
+# One job for each row of tools/test/matrix.mjs. A failed row prints the command that repeats it.
 name: matrix
 on: [workflow_call, workflow_dispatch]
 
@@ -23,7 +23,7 @@ jobs:
         # Sets pipefail.
         shell: bash
         run: |
-          names=$(node tools/matrix.mjs --list | jq --raw-input --null-input --compact-output '[inputs]')
+          names=$(node tools/test/matrix.mjs --list | jq --raw-input --null-input --compact-output '[inputs]')
           echo "names=$names" >> "$GITHUB_OUTPUT"
 
   row:

@@ -11,6 +11,7 @@ export function buildRelease(folder: string): Build {
   mkdirSync(folder)
   extractSource(BASELINE_COMMIT, folder, '.')
   symlinkSync(join(CURRENT_BUILD.folder, 'node_modules'), join(folder, 'node_modules'))
+  // The path is that of the release.
   execFileSync(process.execPath, ['tools/build.mjs'], { cwd: folder, stdio: 'pipe' })
   // The CLI would leave a compile cache for this temporary folder in the user's home directory.
   return { folder, env: { NODE_COMPILE_CACHE: join(folder, 'compile-cache') } }

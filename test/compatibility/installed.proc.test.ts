@@ -166,7 +166,7 @@ test('npm ci in a clone leaves the build to the next command', async () => {
     },
     'tools/package.json': { scripts: readScripts('tools/package.json') },
   }
-  cpSync('tools/prepare.mjs', join(directory, 'tools/prepare.mjs'))
+  cpSync('tools/build/prepare.mjs', join(directory, 'tools/build/prepare.mjs'))
   for (const [file, manifest] of Object.entries(manifests))
     writeFileSync(join(directory, file), JSON.stringify(manifest))
   await npmInstall(directory)

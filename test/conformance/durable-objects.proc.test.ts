@@ -67,7 +67,7 @@ describe.skipIf(Workerd.isMissing())('durable objects', { concurrent: true }, ()
   })
   afterAll(async () => {
     await worker.end()
-    // tools/matrix.mjs records these lines.
+    // tools/test/matrix.mjs records these lines.
     for (const [note] of worker.output.matchAll(/RETRIED .*/g)) console.warn(`${note} (in workerd)`)
   })
 

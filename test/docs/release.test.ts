@@ -24,7 +24,7 @@ test('after the first release, every page installs the package from npm', () => 
   onTestFinished(() => rmSync(copy, { recursive: true }))
   const pages = globSync(['*.md', 'docs/**/*.md', 'site/*.md'])
   for (const page of pages) cpSync(page, join(copy, page))
-  execFileSync(process.execPath, [resolve('tools/first-release.mjs')], { cwd: copy })
+  execFileSync(process.execPath, [resolve('tools/docs/first-release.mjs')], { cwd: copy })
   const texts = pages.map((page) => readFileSync(join(copy, page), 'utf8'))
   const preReleasePattern = /not on npm|on npm:|发布到 npm|no published version|holdfast-0/
   // docs/releasing.md tells the owner how to release.

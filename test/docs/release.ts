@@ -25,7 +25,7 @@ export function createReleaseReadme(name: string, tag: string): string {
 function release(name: string, tag: string): void {
   if (readPage('README.md').includes('not on npm yet'))
     throw new Error(
-      'The README says that holdfast is not on npm yet. Run node tools/first-release.mjs, and tag the new commit',
+      'The README says that holdfast is not on npm yet. Run node tools/docs/first-release.mjs, and tag the new commit',
     )
   const manifest = JSON.parse(readFileSync('package.json', 'utf8')) as { readonly version: string }
   if (tag !== `v${manifest.version}`)

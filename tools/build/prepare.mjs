@@ -10,4 +10,4 @@ import { execSync } from 'node:child_process'
 
 // After `npm ci`, each command that needs the build starts it.
 if (process.env.npm_command !== 'ci')
-  execSync('npm run build', { cwd: new URL('..', import.meta.url), stdio: 'inherit' })
+  execSync('npm run build', { cwd: new URL('../..', import.meta.url), stdio: 'inherit' })

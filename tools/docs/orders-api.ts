@@ -7,8 +7,8 @@
 
 import { fork } from 'node:child_process'
 import { once } from 'node:events'
-import { DatabaseServer, POSTGRES } from '../test/harness/servers/database.ts'
-import { RedisServer } from '../test/harness/servers/redis.ts'
+import { DatabaseServer, POSTGRES } from '../../test/harness/servers/database.ts'
+import { RedisServer } from '../../test/harness/servers/redis.ts'
 
 if (process.argv[2] === 'servers') {
   const disconnected = once(process, 'disconnect')
@@ -24,5 +24,5 @@ if (process.argv[2] === 'servers') {
   const [urls] = (await once(servers, 'message')) as [NodeJS.ProcessEnv]
   console.error('For another replica, set PORT and:', urls)
   Object.assign(process.env, { HOST: '127.0.0.1', SHUTDOWN_DELAY_MS: '0' }, urls)
-  await import('../examples/orders-api/main.ts')
+  await import('../../examples/orders-api/main.ts')
 }

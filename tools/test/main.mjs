@@ -7,7 +7,8 @@
  *   npm run test:all                 the long tests, with processes and real servers
  *   npm run test:all -- --install    the same, after installing Debian's packages (as root) and
  *                                    the current servers (tools/servers.mjs)
- *   node tools/test.mjs --any PATH   the tests below these paths, in any project. For the matrix
+ *   node tools/test/main.mjs --any PATH
+ *                                    the tests below these paths, in any project. For the matrix
  *
  * With HOLDFAST_REQUIRE_ALL=1, `test:all` fails if a server or Go is missing, instead of skipping
  * their tests. The workflows set it.
@@ -22,11 +23,11 @@ import { availableParallelism, constants, setPriority, tmpdir } from 'node:os'
 import { dirname, join } from 'node:path'
 import { createInterface } from 'node:readline'
 import { fileURLToPath } from 'node:url'
+import { installPackages } from '../packages.mjs'
+import { describeServers, findServer, installCurrentServers, versionOf } from '../servers.mjs'
 import { installDebianPackages, NEEDED } from './debian.mjs'
-import { installPackages } from './packages.mjs'
-import { describeServers, findServer, installCurrentServers, versionOf } from './servers.mjs'
 
-const vitest = fileURLToPath(new URL('../node_modules/vitest/vitest.mjs', import.meta.url))
+const vitest = fileURLToPath(new URL('../../node_modules/vitest/vitest.mjs', import.meta.url))
 /** The last line of a run, printed by test/harness/helpers/closing-line.ts. */
 const CLOSING = /^(\d+) passed, \d+ failed$/
 const FAILURE = 'FAILED '

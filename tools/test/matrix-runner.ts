@@ -1,4 +1,4 @@
-/** Decides when a row of tools/matrix.mjs runs, and records each attempt. */
+/** Decides when a row of tools/test/matrix.mjs runs, and records each attempt. */
 
 import { execFileSync } from 'node:child_process'
 import { randomInt } from 'node:crypto'

@@ -28,19 +28,19 @@ import { tmpdir } from 'node:os'
 import { delimiter, dirname, join } from 'node:path'
 import { createInterface } from 'node:readline'
 import { fileURLToPath } from 'node:url'
-import { parseScriptArgs } from '../test/harness/processes/parse-script-args.ts'
-import { installDebianPackages } from './debian.mjs'
-import { hashSources, reserveMachine, runRows, summarize } from './matrix-runner.ts'
-import { installPackages, readDependencies } from './packages.mjs'
+import { parseScriptArgs } from '../../test/harness/processes/parse-script-args.ts'
+import { installPackages, readDependencies } from '../packages.mjs'
 import {
   SERVERS,
   describeServers,
   installCurrentServers,
   installServer,
   isCurrent,
-} from './servers.mjs'
+} from '../servers.mjs'
+import { installDebianPackages } from './debian.mjs'
+import { hashSources, reserveMachine, runRows, summarize } from './matrix-runner.ts'
 
-const root = fileURLToPath(new URL('..', import.meta.url))
+const root = fileURLToPath(new URL('../..', import.meta.url))
 /** Just below the ports of test/harness/servers/free-port.ts. */
 const MACHINE_LOCK_PORT = 9987
 
@@ -162,7 +162,7 @@ const SQL_CLIENTS = {
  * - `sqlClients`: packages that replace the pinned SQL clients in the tests of guards and of
  *   driver internals
  * - `mongodbDriver`: a package that replaces the pinned driver, except in a test's child processes
- * - `debian`: the Debian packages that it needs, beyond those of tools/debian.mjs
+ * - `debian`: the Debian packages that it needs, beyond those of tools/test/debian.mjs
  * - `probes`: commands that fail if a program is missing, without which its tests are skipped
  */
 const ROWS = [
@@ -291,7 +291,7 @@ const wanted = ROWS.filter(
 const testFiles = globSync('test/**/*.test.ts', { cwd: root })
 for (const path of ROWS.flatMap(({ files }) => files))
   if (!testFiles.some((file) => file.includes(path)))
-    stop(`No test matches ${path}. Correct that path in tools/matrix.mjs.`)
+    stop(`No test matches ${path}. Correct that path in tools/test/matrix.mjs.`)
 const rowNames = ROWS.map(({ name }) => name).join('\n')
 if (values.list) {
   console.log(rowNames)
@@ -392,7 +392,10 @@ async function runTests(node, args, env, onLine) {
   )
   const PATH = [dirname(node), ...runtimes, process.env.PATH].join(delimiter)
   const options = { cwd: root, stdio: ['ignore', 'pipe', 'inherit'], env: { ...env, PATH } }
-  const tests = spawn(node, [join(root, 'tools/test.mjs'), ...args], { ...options, detached: true })
+  const tests = spawn(node, [join(root, 'tools/test/main.mjs'), ...args], {
+    ...options,
+    detached: true,
+  })
   // Tests and servers that outlive their row would slow down the next one. Some may be paused.
   const endProcessGroup = deferCommand('kill -TERM "-$1"; kill -CONT "-$1"', String(tests.pid))
   tests.once('exit', endProcessGroup)

@@ -174,7 +174,7 @@ test.skipIf(isPostgresMissing)(
 )
 
 test.skipIf(isPostgresMissing)('npm run example starts its own servers', async () => {
-  const { port, program } = await startReplica('tools/orders-api.ts')
+  const { port, program } = await startReplica('tools/docs/orders-api.ts')
   const reply = { status: 200, body: '{"total":5}' }
   expect(await send('PUT', port, '/orders/7/items/book')).toEqual(reply)
   expect(await send('PUT', port, '/orders/7/items/book')).toEqual(reply)

@@ -24,7 +24,7 @@ const runNode = (args: string[], env: object) =>
 
 test('npm test passes without a usable server, and ends with the reason for each', () => {
   const files = ['redis/script', 'etcd-untimed', 'postgres/function', 'validation/duration']
-  const { status, stdout } = runNode(['tools/test.mjs', ...files], UNUSABLE)
+  const { status, stdout } = runNode(['tools/test/main.mjs', ...files], UNUSABLE)
   const lastLines = stdout.trim().split('\n').slice(-5).join('\n')
   expect(lastLines).toContain('Not tested on Redis: it cannot start: redis-server ended')
   expect(lastLines).toContain('Not tested on etcd: it is not installed')
@@ -41,7 +41,7 @@ test('any other run fails if an installed server cannot start', () => {
 
 test("the temporary server ignores the settings of a developer's own server", () => {
   const env = { ETCD_CONFIG_FILE: join(directory, 'etcd.yaml') }
-  const { status, stdout } = runNode(['tools/test.mjs', 'etcd-untimed', '-t', 'release'], env)
+  const { status, stdout } = runNode(['tools/test/main.mjs', 'etcd-untimed', '-t', 'release'], env)
   expect(stdout).not.toContain('Not tested on')
   expect(status).toBe(0)
 })

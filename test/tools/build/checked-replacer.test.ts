@@ -1,5 +1,5 @@
 import { expect, test } from 'vitest'
-import { CheckedReplacer } from '../../tools/checked-replacer.ts'
+import { CheckedReplacer } from '../../../tools/build/checked-replacer.ts'
 
 test('a pattern only has to match in one of the texts', () => {
   const replacer = new CheckedReplacer('the rewrite')

@@ -1,8 +1,8 @@
 import { readFileSync, readdirSync, statSync, utimesSync } from 'node:fs'
 import { join } from 'node:path'
 import { expect, test } from 'vitest'
-import { syncFiles } from '../../tools/sync-files.ts'
-import { createTempDirectory } from '../harness/helpers/workers.ts'
+import { syncFiles } from '../../../tools/build/sync-files.ts'
+import { createTempDirectory } from '../../harness/helpers/workers.ts'
 
 test('a second build replaces and removes files, but never touches an unchanged one', () => {
   const dist = join(createTempDirectory(), 'dist')

@@ -25,10 +25,10 @@ import {
   type RunOptions,
   runRows,
   summarize,
-} from '../../tools/matrix-runner.ts'
-import { createTempDirectory } from '../harness/helpers/workers.ts'
+} from '../../../tools/test/matrix-runner.ts'
+import { createTempDirectory } from '../../harness/helpers/workers.ts'
 
-const RUNNER = new URL('../../tools/matrix-runner.ts', import.meta.url).href
+const RUNNER = new URL('../../../tools/test/matrix-runner.ts', import.meta.url).href
 const ROWS = ['a', 'b', 'c']
 const FAILED: Outcome = { result: 'failed', failures: ['FAILED a test: two holders'] }
 
@@ -149,24 +149,28 @@ describe('the command, with empty test files and without installations', () => {
       encoding: 'utf8',
       timeout: 240_000,
     } as const
-    return spawnSync(process.execPath, ['tools/matrix.mjs', ...args], options)
+    return spawnSync(process.execPath, ['tools/test/matrix.mjs', ...args], options)
   }
 
   beforeEach(() => {
     for (const file of globSync('test/**/*.test.ts')) write(file, '')
-    for (const file of ['tools/matrix-runner.ts', 'tools/debian.mjs', 'test/harness/processes'])
+    for (const file of [
+      'tools/test/matrix-runner.ts',
+      'tools/test/debian.mjs',
+      'test/harness/processes',
+    ])
       cpSync(file, join(root, file), { recursive: true })
     // A real matrix may be running on this machine.
-    const matrix = readFileSync('tools/matrix.mjs', 'utf8')
-    write('tools/matrix.mjs', matrix.replace(/(?<=MACHINE_LOCK_PORT = )\d+/, '0'))
-    const reexport = (name: string) => `export * from '${new URL(name, RUNNER).href}'`
+    const matrix = readFileSync('tools/test/matrix.mjs', 'utf8')
+    write('tools/test/matrix.mjs', matrix.replace(/(?<=MACHINE_LOCK_PORT = )\d+/, '0'))
+    const reexport = (name: string) => `export * from '${new URL(`../${name}`, RUNNER).href}'`
     write('tools/packages.mjs', `${reexport('packages.mjs')}; export function installPackages() {}`)
     write(
       'tools/servers.mjs',
       `${reexport('servers.mjs')}
       export const installCurrentServers = () => {}, describeServers = () => []`,
     )
-    write('tools/test.mjs', 'console.log("backend:", process.env.HOLDFAST_BACKEND)')
+    write('tools/test/main.mjs', 'console.log("backend:", process.env.HOLDFAST_BACKEND)')
     write('package.json', '{ "type": "module" }')
     write('bin/npm', '#!/bin/sh\necho "$PWD" > "$0.cwd"')
     chmodSync(join(root, 'bin/npm'), 0o755)
@@ -208,11 +212,11 @@ describe('the command, with empty test files and without installations', () => {
     async (signal) => {
       const server = 'console.log("server"); setTimeout(() => {}, 120_000)'
       write(
-        'tools/test.mjs',
+        'tools/test/main.mjs',
         `import { spawn } from 'node:child_process'
         spawn(process.execPath, ['-e', '${server}'], { stdio: ['ignore', 2, 2] })`,
       )
-      const matrix = spawn(process.execPath, ['tools/matrix.mjs', 'driver'], { cwd: root })
+      const matrix = spawn(process.execPath, ['tools/test/matrix.mjs', 'driver'], { cwd: root })
       onTestFinished(() => void matrix.kill('SIGKILL'))
       expect(String(await once(matrix.stderr, 'data'))).toContain('server')
       matrix.kill(signal)

@@ -35,6 +35,6 @@ export default {
       entry: ['*.paths.ts', 'playground/node.ts', 'reference/main.ts'],
       ignoreDependencies: ['vue'],
     },
-    tools: { entry: ['*.mjs'], project: ['*.mjs'] },
+    tools: { entry: ['*.mjs', '{build,docs,test}/*.mjs'], project: ['*.mjs', '*/*.mjs'] },
   },
 }

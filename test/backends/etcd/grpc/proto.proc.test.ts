@@ -2,8 +2,8 @@ import { mkdtempSync, readFileSync, rmSync } from 'node:fs'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { expect, onTestFinished, test } from 'vitest'
+import { generateProto, PROTO_DIRECTORY } from '../../../../tools/build/proto.ts'
 import { installPackages } from '../../../../tools/packages.mjs'
-import { generateProto, PROTO_DIRECTORY } from '../../../../tools/proto.ts'
 
 await installPackages('checks')
 
