@@ -10,10 +10,17 @@
  */
 
 import { mkdirSync, readFileSync, writeFileSync } from 'node:fs'
-import { dirname, join } from 'node:path'
-import { build, defineConfig, type Plugin } from 'rolldown'
+import { join } from 'node:path'
+import { defineConfig, type Plugin } from 'rolldown'
 import { dts } from 'rolldown-plugin-dts'
-import { CheckedReplacer, type Replacement } from './tools/build/checked-replacer.ts'
+import {
+  commonJsManifest,
+  lazyCroner,
+  plainExports,
+  requires,
+} from './tools/build/commonjs-plugins.ts'
+import { opaqueBackend, structuralClasses } from './tools/build/declaration-plugins.ts'
+import { inlineFiles, LUA_SCRIPT, PAGE_SCRIPT, STYLE_SHEET } from './tools/build/inline-files.ts'
 import { generateManPage } from './tools/docs/manual.ts'
 
 const { exports } = JSON.parse(readFileSync('package.json', 'utf8')) as {
@@ -23,141 +30,6 @@ const entries = Object.values(exports).flatMap(
   (file) => /^\.\/dist\/(.+)\.js$/.exec(file)?.[1] ?? [],
 )
 const input = Object.fromEntries(entries.map((name) => [name, `./src/${name}.ts`]))
-
-const { output: page } = await build({
-  input: 'src/ui/page/app.tsx',
-  platform: 'browser',
-  write: false,
-  // Preact is the only third-party code in the package.
-  output: {
-    format: 'iife',
-    minify: true,
-    postBanner: `/*\n${readFileSync('node_modules/preact/LICENSE', 'utf8')}*/`,
-  },
-})
-
-/** Creates a plugin that rewrites code, and fails the build if one of its patterns never matches. */
-function createRewritePlugin(
-  name: string,
-  createHooks: (replacer: CheckedReplacer) => Pick<Plugin, 'transform' | 'renderChunk'>,
-): Plugin {
-  const replacer = new CheckedReplacer(`the plugin ${name} in rolldown.config.ts`)
-  return { name, ...createHooks(replacer), generateBundle: () => replacer.assertAllMatched() }
-}
-
-/**
- * Inlines files into the code that reads them, because a user's bundler would not copy them.
- *
- * @param names - Match the files' relative paths. The build must read a file for each of them.
- */
-function inlineFiles(...names: readonly RegExp[]): Plugin {
-  const calls = names.map(
-    ({ source }) =>
-      new RegExp(
-        String.raw`readFileSync\(new URL\('(${source})', import\.meta\.url\), 'utf8'\)`,
-        'g',
-      ),
-  )
-  return createRewritePlugin('files', (replacer) => ({
-    transform(code, id) {
-      const toLiteral = (_: string, name: string): string => {
-        const text =
-          name === 'page/app.js' ? page[0].code : readFileSync(join(dirname(id), name), 'utf8')
-        // Redis never sees comment lines (see `script.ts`), and a minifier cannot remove them.
-        const needed = name.endsWith('.lua')
-          ? replacer.replaceAll(text, [/^\s*(?:--.*)?\n/gm, ''])
-          : text
-        return `\`${needed.replaceAll(/[\\`]|\$\{/g, String.raw`\$&`)}\``
-      }
-      return replacer.replaceAll(code, ...calls.map((call): Replacement => [call, toLiteral]))
-    },
-  }))
-}
-const LUA_SCRIPT = /[\w./]+\.lua/
-const STYLE_SHEET = /[\w./]+\.css/
-const PAGE_SCRIPT = /page\/app\.js/
-
-/**
- * Replaces dynamic imports with `require`, which Jest supports. ES modules lack `require`, so
- * Node.js built-ins use `getBuiltinModule`, which still works if esbuild converts this package to
- * ESM.
- */
-const requires = createRewritePlugin('requires', (replacer) => ({
-  renderChunk: (code) =>
-    replacer.replaceAll(
-      code,
-      [/\bimport\((?="[a-z])/g, 'require('],
-      [/\brequire\((?="node:)/g, 'process.getBuiltinModule('],
-    ),
-}))
-
-/** Loads croner when the first job is defined. It would add 4 ms to the start of every program. */
-const lazyCroner = createRewritePlugin('lazy-croner', (replacer) => ({
-  renderChunk: (code) =>
-    replacer.replaceAll(
-      code,
-      ['let croner = require("croner");\n', ''],
-      ['new croner.Cron(', 'new (require("croner").Cron)('],
-    ),
-}))
-
-const EXPORT_GETTER =
-  /^Object\.defineProperty\(exports, "([\w$]+)", \{\s+enumerable: true,\s+get: function \(\) \{\s+return ([\w$]+);\s+\}\s+\}\);?\n?/gm
-/**
- * Exports constants from shared chunks as plain properties. Rolldown emits a six-line getter for
- * each export in case it is reassigned, which adds 10 kB to `holdfast/file`.
- */
-const plainExports = createRewritePlugin('plain-exports', (replacer) => ({
-  renderChunk(code, { isEntry }) {
-    if (isEntry) return null
-    const properties: string[] = []
-    const collectConstant = (getter: string, name: string, local: string): string => {
-      if (code.includes(`\nlet ${local}`)) return getter
-      properties.push(name === local ? name : `${name}: ${local}`)
-      return ''
-    }
-    const rest = replacer.replaceAll(code, [EXPORT_GETTER, collectConstant])
-    if (properties.length === 0) return null
-    return `${rest}Object.assign(exports, { ${properties.join(', ')} });\n`
-  },
-}))
-
-/**
- * Replaces the members of `Backend` with a brand and `close`, so that the contract stays internal.
- * With a `unique symbol` as the brand, two copies of the package would be incompatible.
- */
-const opaqueBackend = createRewritePlugin('opaque-backend', (replacer) => ({
-  transform: {
-    order: 'pre',
-    filter: { id: /contract\.ts$/ },
-    handler: (code) =>
-      replacer.replaceAll(code, [
-        /^export interface Backend \{[^]*?^\}/gm,
-        `export interface Backend {
-  /** Exists only for the compiler. */
-  readonly '~holdfast': 'Backend'
-  /** Closes the backend and its store. Close its clients first. */
-  close(): Promise<void>
-}`,
-      ]),
-  },
-}))
-
-/**
- * Removes private fields from the declarations. They make a class nominally typed, and a monorepo
- * may have two copies of the package.
- */
-const structuralClasses = createRewritePlugin('structural-classes', (replacer) => ({
-  renderChunk: (code) => replacer.replaceAll(code, [/^\s+#private;\n/gm, '']),
-}))
-
-/** The rest of the package is ES modules. This also sets the declarations' module format. */
-const commonJsManifest: Plugin = {
-  name: 'commonjs-manifest',
-  generateBundle() {
-    this.emitFile({ type: 'asset', fileName: 'package.json', source: '{ "type": "commonjs" }\n' })
-  },
-}
 
 mkdirSync('man', { recursive: true })
 writeFileSync('man/holdfast.1', generateManPage())

@@ -57,7 +57,7 @@ const options: TypeDocOptions & PluginOptions = {
 /** The members of these types only describe a driver's client to the compiler. */
 const DRIVER_SHAPE = /^\w+Like\./
 
-/** `Backend` is opaque in the published types. See `rolldown.config.ts`. */
+/** `Backend` is opaque in the published types. See `tools/build/declaration-plugins.ts`. */
 function hideBackendMembers(project: ProjectReflection): void {
   // oxlint-disable-next-line typescript/no-unsafe-enum-assignment -- TypeDoc's kinds are bit masks
   for (const member of project.getReflectionsByKind(ReflectionKind.SomeMember))

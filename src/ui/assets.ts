@@ -1,6 +1,6 @@
 /**
  * The page's static files, by name. The build bundles `page/` into `app.js` and inlines both files
- * here; see rolldown.config.ts.
+ * here; see tools/build/inline-files.ts.
  */
 
 import { readFileSync } from 'node:fs'
