@@ -8,7 +8,7 @@ import { execFileSync } from 'node:child_process'
 import { globSync, readFileSync, writeFileSync } from 'node:fs'
 
 /** Matches the comment and the paragraph or code block that follows it. */
-const PLACES = /<!-- on npm:\s+([^]*?)\s+-->\n(?:(```\w+\n)[^]*?(\n```)|[^]*?)(?=\n\n|\n$)/g
+const PLACES = /<!-- on npm:\s+([^]*?)\s+-->\n(?:(```.+\n)[^]*?(\n```)|[^]*?)(?=\n\n|\n$)/g
 
 const nameOf = (file) =>
   execFileSync('git', ['hash-object', file], { encoding: 'utf8' }).slice(0, 12)

@@ -1,4 +1,4 @@
-/** Runs the code of docs/cloudflare-workers.md in workerd, with real servers. */
+/** Runs the snippets for Cloudflare Workers in workerd, with real servers. */
 
 import { once } from 'node:events'
 import { chmodSync, mkdtempSync, readFileSync, rmSync } from 'node:fs'
@@ -9,7 +9,7 @@ import { join } from 'node:path'
 import { Redis } from 'ioredis'
 import pg from 'pg'
 import { afterAll, beforeAll, describe, expect, test } from 'vitest'
-import { readCodeBlocks, readPage } from '../../../tools/docs/pages.ts'
+import { readPage, readSnippet } from '../../../tools/docs/pages.ts'
 import { closeAfterTest } from '../../harness/helpers/cleanup.ts'
 import { PRODUCTION_OPTIONS } from '../../harness/helpers/production-options.ts'
 import { createCertificates } from '../../harness/servers/certificates.ts'
@@ -18,16 +18,13 @@ import { freePort } from '../../harness/servers/free-port.ts'
 import { RedisServer } from '../../harness/servers/redis.ts'
 import { Workerd, type WranglerConfig } from '../../harness/servers/workerd.ts'
 
-const PAGE = 'docs/cloudflare-workers.md'
-const readBlocks = (language: string): string[] =>
-  [...readPage(PAGE).matchAll(new RegExp(`^\`{3}${language} worker\n(.*?)^\`{3}$`, 'gms'))].map(
-    ([, code]) => code!,
-  )
-const [HANDLER = '', POSTGRES_LINES = '', OBJECT_LINES = ''] = readBlocks('js')
-const WORKER = `${readCodeBlocks(PAGE)[0]!.code}\n${HANDLER}`
-const [CONFIG, HYPERDRIVE_CONFIG, OBJECT_CONFIG] = readBlocks('json').map(
-  (json) => JSON.parse(json) as WranglerConfig,
-)
+const WORKER = `${readSnippet('worker-lock')}\n${readSnippet('worker-handler')}\n`
+const POSTGRES_LINES = `${readSnippet('worker-postgres')}\n`
+const OBJECT_LINES = `${readSnippet('worker-durable-object')}\n`
+const readConfig = (id: string) => JSON.parse(readSnippet(id)) as WranglerConfig
+const CONFIG = readConfig('worker-redis-config')
+const HYPERDRIVE_CONFIG = readConfig('worker-postgres-config')
+const OBJECT_CONFIG = readConfig('worker-durable-object-config')
 const CONNECT_LINE = /const locks = .*/
 /** More than the ten clients that cause a warning in Node.js. */
 const REQUEST_COUNT = 12
@@ -120,7 +117,7 @@ async function deployPostgres(route: 'binding' | 'tls'): Promise<Deployment> {
   const admin = new pg.Client(`postgres://test@127.0.0.1:${pooler.port}/pgbouncer`)
   await admin.connect()
   const localConnectionString = `postgres://test@127.0.0.1:${pooler.port}/postgres`
-  const hyperdrive = HYPERDRIVE_CONFIG!.hyperdrive!.map((each) => ({
+  const hyperdrive = HYPERDRIVE_CONFIG.hyperdrive!.map((each) => ({
     ...each,
     localConnectionString,
   }))
@@ -140,7 +137,7 @@ async function deployPostgres(route: 'binding' | 'tls'): Promise<Deployment> {
 
 async function deployDurableObjects(): Promise<Deployment> {
   const [countConnections, end] = [async () => 0, async () => {}]
-  return { lines: OBJECT_LINES, config: OBJECT_CONFIG!, packages: [], countConnections, end }
+  return { lines: OBJECT_LINES, config: OBJECT_CONFIG, packages: [], countConnections, end }
 }
 
 const isMissing = Workerd.isMissing()
@@ -168,7 +165,7 @@ for (const [name, deploy, isServerMissing] of [
         .split('\n\n')
       const REBUILD_URL = `http://127.0.0.1:${(origin.address() as AddressInfo).port}`
       worker = await Workerd.start({
-        config: { ...CONFIG!, ...config, vars: { ...config.vars, REBUILD_URL } },
+        config: { ...CONFIG, ...config, vars: { ...config.vars, REBUILD_URL } },
         packages,
         authority: readFileSync(join(certificates, 'ca.crt'), 'utf8'),
         files: {
@@ -268,7 +265,7 @@ test.skipIf(isMissing)('a stalled TLS handshake causes no uncaught exception', a
     }`
   const files = { 'index.js': code }
   const worker = closeAfterTest(
-    await Workerd.start({ config: CONFIG!, packages: ['ioredis'], files }),
+    await Workerd.start({ config: CONFIG, packages: ['ioredis'], files }),
   )
   expect(await (await fetch(worker.url)).text()).toBe('UNAVAILABLE')
   expect(worker.output).not.toContain('uncaught exception')
@@ -296,7 +293,7 @@ describe.skipIf(isMissing)('in workerd', () => {
         },
       }`
     const bindings = [{ name: 'OWNER', class_name: 'Owner' }]
-    const config = { ...CONFIG!, durable_objects: { bindings } }
+    const config = { ...CONFIG, durable_objects: { bindings } }
     worker = await Workerd.start({ config, files: { 'index.js': code } })
   })
   afterAll(() => worker.end())

@@ -20,7 +20,7 @@ import {
 import { connect, createBackend, type Locks, type Store, type WriteRequest } from 'holdfast/store'
 import { afterAll, beforeAll, describe, expect, onTestFinished, test, vi } from 'vitest'
 import { createDynamoStore } from '../../../examples/dynamodb-store.ts'
-import { readPage } from '../../../tools/docs/pages.ts'
+import { readSnippet } from '../../../tools/docs/pages.ts'
 import { closeAfterTest } from '../../harness/helpers/cleanup.ts'
 import {
   createRealTimeFixture,
@@ -95,13 +95,13 @@ describe.skipIf(isMissing)('the DynamoDB example', () => {
       return next(args)
     })
     await connectTo(createStore(client)).run(createName(), () => {})
-    const [, policy] = readJsonBlocks()
+    const policy: unknown = JSON.parse(readSnippet('dynamodb-policy'))
     expect(policy).toMatchObject({ Statement: [{ Action: actions.slice(0, 2) }] })
     expect(actions.slice(2)).toEqual(actions.slice(0, 2))
   })
 
   test('the documented table is the one that is tested', () => {
-    const [table] = readJsonBlocks()
+    const table: unknown = JSON.parse(readSnippet('dynamodb-table'))
     const TimeToLiveSpecification = { AttributeName: 'deleteAt', Enabled: true }
     expect(table).toEqual({
       Type: 'AWS::DynamoDB::Table',
@@ -356,9 +356,4 @@ async function createStoreWithFixedReply(status: number, body: object): Promise<
 function shiftClock(offsetMs: number): void {
   const now = vi.spyOn(Date, 'now').mockImplementation(() => new Date().getTime() + offsetMs)
   onTestFinished(() => now.mockRestore())
-}
-
-function readJsonBlocks(): unknown[] {
-  const blocks = readPage('docs/dynamodb.md').matchAll(/^```json excerpt\n(.*?)^```$/gms)
-  return [...blocks].map(([, json]) => JSON.parse(json!) as unknown)
 }
