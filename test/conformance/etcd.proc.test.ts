@@ -1,7 +1,7 @@
 /** Real etcd members. The matrix also runs three members, one of which may be down. */
 
 import { afterAll, beforeAll } from 'vitest'
-import { EtcdBackend, EtcdClient } from '../../src/backends/etcd/index.ts'
+import { EtcdBackend, EtcdClient } from '../../src/backends/etcd/backend.ts'
 import { createBackendForUrl } from '../../src/connect/connect.ts'
 import type { BackendFixture } from '../../src/testing/index.ts'
 import {

@@ -9,7 +9,7 @@ import {
   PostgresBackend,
   createPostgresBackend,
   createPostgresBackendForLocation,
-} from '../../src/backends/postgres/index.ts'
+} from '../../src/backends/postgres/backend.ts'
 import { parsePostgresUrl } from '../../src/backends/postgres/url.ts'
 import { eventTests } from '../../src/testing/conformance/events.ts'
 import type { BackendFixture } from '../../src/testing/index.ts'

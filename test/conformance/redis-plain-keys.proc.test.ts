@@ -1,7 +1,7 @@
 /** The cases for exclusive locks, on a backend that also holds plain keys. */
 
 import { expect, test } from 'vitest'
-import { RedisBackend } from '../../src/backends/redis/index.ts'
+import { RedisBackend } from '../../src/backends/redis/backend.ts'
 import { createClientForLocation } from '../../src/backends/redis/topology/connection-factory.ts'
 import { parseRedisUrl } from '../../src/backends/redis/url.ts'
 import type { Command } from '../../src/contract.ts'

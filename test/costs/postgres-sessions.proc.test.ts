@@ -3,7 +3,7 @@
 import { describe, expect, onTestFinished, test } from 'vitest'
 import type { Connection } from '../../src/backends/postgres/client.ts'
 import { connectToFirstWritableServer } from '../../src/backends/postgres/connection.ts'
-import { PostgresBackend } from '../../src/backends/postgres/index.ts'
+import { PostgresBackend } from '../../src/backends/postgres/backend.ts'
 import { parsePostgresUrl } from '../../src/backends/postgres/url.ts'
 import type { BackendEvent, LockRequest } from '../../src/contract.ts'
 import { SimulatedTime } from '../../src/testing/simulated.ts'

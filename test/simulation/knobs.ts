@@ -41,7 +41,7 @@ export const COUNT_KNOBS: KnobTable = {
   'store/resent-writes.ts': { MAX_RECEIPTS: [1, 2] },
   'store/waiter-monitor.ts': { MAX_WATCH_POSITION: [1, 2] },
   'backends/etcd/grpc/transaction-batcher.ts': { MAX_BATCH_SIZE: [2, 3], MAX_IN_FLIGHT: [2] },
-  'backends/etcd/index.ts': { LIST_PAGE_SIZE: [1, 2] },
+  'backends/etcd/backend.ts': { LIST_PAGE_SIZE: [1, 2] },
   'backends/etcd/queue/leases.ts': { MAX_KEEP_ALIVE_BATCH_SIZE: [2] },
   'backends/etcd/queue/queues.ts': { SHORT_QUEUE_LENGTH: [2, 4] },
   'backends/etcd/requests/appender.ts': { MAX_GROUP_SIZE: [2, 3] },
@@ -71,7 +71,7 @@ export const TIME_KNOBS: KnobTable = {
   // The shortest leases leave no time for a read before each renewal.
   'store/document-cache.ts': { CACHE_TTL_MS: [300, 1000] },
   'backends/etcd/grpc/watches.ts': { STREAM_IDLE_MS: [1, 50] },
-  'backends/etcd/index.ts': { CONTENTION_TTL_MS: [50] },
+  'backends/etcd/backend.ts': { CONTENTION_TTL_MS: [50] },
   'backends/etcd/notifications/queue-cache.ts': { CACHE_IDLE_MS: [1, 50] },
   'core/request/owner-info.ts': { LONG_HOLD_MS: [100] },
   'core/wait/limit-monitor.ts': { READ_INTERVAL_MS: [200] },

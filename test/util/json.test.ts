@@ -5,7 +5,7 @@
 
 import { inspect } from 'node:util'
 import { expect, onTestFinished, test } from 'vitest'
-import { MemoryBackend } from '../../src/backends/memory/index.ts'
+import { MemoryBackend } from '../../src/backends/memory/backend.ts'
 import { toRedisBackendError } from '../../src/backends/redis/errors.ts'
 import type { Command, CommandResult } from '../../src/contract.ts'
 import { channels } from '../../src/core/lease/events.ts'

@@ -29,17 +29,17 @@ import {
   type Method,
   type RpcRequest,
 } from '../../../src/backends/etcd/grpc/rpc.ts'
-import { EtcdBackend, EtcdClient } from '../../../src/backends/etcd/index.ts'
+import { EtcdBackend, EtcdClient } from '../../../src/backends/etcd/backend.ts'
 import { encodeChecksummed } from '../../../src/backends/file/log-line.ts'
 import {
   decodeVersionFile,
   encodeVersionFile,
 } from '../../../src/backends/file/network-fs/version.ts'
-import { memoryBackend } from '../../../src/backends/memory/index.ts'
+import { memoryBackend } from '../../../src/backends/memory/backend.ts'
 import { CommitMonitor } from '../../../src/backends/postgres/commit-monitor.ts'
-import { PostgresBackend } from '../../../src/backends/postgres/index.ts'
+import { PostgresBackend } from '../../../src/backends/postgres/backend.ts'
 import type { RedisConnectionFactory } from '../../../src/backends/redis/drivers/connection.ts'
-import { RedisBackend } from '../../../src/backends/redis/index.ts'
+import { RedisBackend } from '../../../src/backends/redis/backend.ts'
 import { SentinelClient } from '../../../src/backends/redis/topology/sentinel.ts'
 import type { Backend, Command, Op } from '../../../src/contract.ts'
 import { decodeOwnerInfo, describeOverdueHolder } from '../../../src/core/request/owner-info.ts'

@@ -6,7 +6,7 @@ import {
   openConnection,
 } from '../../../src/backends/etcd/grpc/connection.ts'
 import { EtcdError, GRPC_STATUS } from '../../../src/backends/etcd/grpc/errors.ts'
-import { EtcdBackend, EtcdClient } from '../../../src/backends/etcd/index.ts'
+import { EtcdBackend, EtcdClient } from '../../../src/backends/etcd/backend.ts'
 import { expectLock, extract, getCommands, runEtcdctlCommand } from '../../docs/advice/helpers.ts'
 import { connect as connectBackend } from '../../harness/connect.ts'
 import { closeAfterTest } from '../../harness/helpers/cleanup.ts'

@@ -13,7 +13,7 @@ import {
 } from '../../../src/backends/etcd/grpc/errors.ts'
 import type { Message, MessageInit } from '../../../src/backends/etcd/grpc/rpc.ts'
 import { Watches } from '../../../src/backends/etcd/grpc/watches.ts'
-import { EtcdBackend, EtcdClient } from '../../../src/backends/etcd/index.ts'
+import { EtcdBackend, EtcdClient } from '../../../src/backends/etcd/backend.ts'
 import { getPrefixRange } from '../../../src/backends/etcd/queue/keys.ts'
 import { EtcdLeases } from '../../../src/backends/etcd/queue/leases.ts'
 import type { LockRequest } from '../../../src/contract.ts'

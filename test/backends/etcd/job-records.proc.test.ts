@@ -7,7 +7,7 @@
 import { EventEmitter, once } from 'node:events'
 import { expect, test, vi } from 'vitest'
 import type { Method } from '../../../src/backends/etcd/grpc/rpc.ts'
-import { EtcdBackend, EtcdClient } from '../../../src/backends/etcd/index.ts'
+import { EtcdBackend, EtcdClient } from '../../../src/backends/etcd/backend.ts'
 import { connect } from '../../harness/connect.ts'
 import { closeAfterFile, closeAfterTest } from '../../harness/helpers/cleanup.ts'
 import { Etcd, LONG_TIMEOUT } from '../../harness/servers/etcd.ts'

@@ -17,7 +17,7 @@ import {
   toEtcdBackendError,
   grpcStatusToError,
 } from '../../../src/backends/etcd/grpc/errors.ts'
-import { EtcdBackend, EtcdClient } from '../../../src/backends/etcd/index.ts'
+import { EtcdBackend, EtcdClient } from '../../../src/backends/etcd/backend.ts'
 import { createBackendForUrl } from '../../../src/connect/connect.ts'
 import { type Backend, type LockRequest, MAX_CAPACITY } from '../../../src/contract.ts'
 import type { Lease, Locks } from '../../../src/index.ts'

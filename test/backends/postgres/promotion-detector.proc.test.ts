@@ -3,7 +3,7 @@
 import postgres from 'postgres'
 import { describe, expect, test } from 'vitest'
 import { connectToFirstWritableServer } from '../../../src/backends/postgres/connection.ts'
-import { PostgresBackend, buildMigration } from '../../../src/backends/postgres/index.ts'
+import { PostgresBackend, buildMigration } from '../../../src/backends/postgres/backend.ts'
 import { parsePostgresUrl } from '../../../src/backends/postgres/url.ts'
 import { LOCK_DELAY_MS } from '../../../src/contract.ts'
 import { DAY_MS } from '../../../src/util/time-units.ts'

@@ -3,7 +3,7 @@
 import { Redis } from 'ioredis'
 import { expect, test } from 'vitest'
 import { adaptClient } from '../../../src/backends/redis/drivers/index.ts'
-import { RedisBackend } from '../../../src/backends/redis/index.ts'
+import { RedisBackend } from '../../../src/backends/redis/backend.ts'
 import { type AcquireResult, type LockRequest, MAX_CAPACITY } from '../../../src/contract.ts'
 import { LockTable, type QueueCommand } from '../../../src/queue/lock-table.ts'
 import { closeAfterFile } from '../../harness/helpers/cleanup.ts'

@@ -3,7 +3,7 @@
 import { Cluster } from 'ioredis'
 import { createCluster } from 'redis'
 import { expect, onTestFinished, test } from 'vitest'
-import { redis, type RedisBackend } from '../../../src/backends/redis/index.ts'
+import { redis, type RedisBackend } from '../../../src/backends/redis/backend.ts'
 import type { Backend } from '../../../src/contract.ts'
 import { Dispatcher } from '../../../src/core/dispatch/dispatcher.ts'
 import { Log } from '../../../src/log/log.ts'

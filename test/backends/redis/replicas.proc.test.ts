@@ -12,7 +12,7 @@ import {
   redis,
   RedisBackend,
   type RedisLike,
-} from '../../../src/backends/redis/index.ts'
+} from '../../../src/backends/redis/backend.ts'
 import { createClientForLocation } from '../../../src/backends/redis/topology/connection-factory.ts'
 import { parseRedisUrl } from '../../../src/backends/redis/url.ts'
 import type { Locks } from '../../../src/index.ts'

@@ -20,7 +20,7 @@ const buildFunctions = (version: number): string =>
  */
 const postgresPatches = (versions: readonly number[]): Patch[] => [
   {
-    file: 'backends/postgres/index.ts',
+    file: 'backends/postgres/backend.ts',
     find: 'return await connection.query(sql, values)',
     replace: `return await connection.query(sql${renameTo(versions[0]!)}, values)`,
   },
@@ -30,7 +30,7 @@ const postgresPatches = (versions: readonly number[]): Patch[] => [
     replace: 'claim_timeout_us: toMicros(claimTimeoutMs), extensions: { colour: "red" },',
   },
   {
-    file: 'backends/postgres/index.ts',
+    file: 'backends/postgres/backend.ts',
     find: 'await connection.query(prefix + buildInstallStatement(this.#schemaName))\n        return',
     replace: `let why: unknown
         try { await connection.query(prefix + buildInstallStatement(this.#schemaName)) } catch (denied) { why = denied }
@@ -75,7 +75,7 @@ const NEW_FIELD: readonly Patch[] = [
  * another.
  */
 const NEW_COMMAND: Patch = {
-  file: 'backends/file/index.ts',
+  file: 'backends/file/backend.ts',
   find: 'const ops = batch.map(({ op }) => op)',
   replace: 'const ops = [...batch.map(({ op }) => op), { op: "paint", colour: "red" } as never]',
 }

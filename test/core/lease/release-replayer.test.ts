@@ -2,7 +2,7 @@
 
 import { describe, expect, test } from 'vitest'
 import { Listeners } from '../../../src/backend-kit/listeners.ts'
-import { MemoryBackend } from '../../../src/backends/memory/index.ts'
+import { MemoryBackend } from '../../../src/backends/memory/backend.ts'
 import type { Backend, Command, CommandResult, ReleaseCommand } from '../../../src/contract.ts'
 import { BackendError } from '../../../src/errors/errors.ts'
 import { LockTable } from '../../../src/queue/lock-table.ts'

@@ -9,7 +9,7 @@ import {
   grpcStatusToError,
   toEtcdBackendError,
 } from '../../../../src/backends/etcd/grpc/errors.ts'
-import { EtcdBackend, EtcdClient } from '../../../../src/backends/etcd/index.ts'
+import { EtcdBackend, EtcdClient } from '../../../../src/backends/etcd/backend.ts'
 import { sleepFor } from '../../../../src/runtime/runtime.ts'
 import { SimulatedTime } from '../../../../src/testing/simulated.ts'
 import { connect } from '../../../harness/connect.ts'

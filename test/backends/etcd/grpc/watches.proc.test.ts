@@ -6,7 +6,7 @@ import {
   openConnection,
 } from '../../../../src/backends/etcd/grpc/connection.ts'
 import { Watches } from '../../../../src/backends/etcd/grpc/watches.ts'
-import { EtcdBackend, EtcdClient } from '../../../../src/backends/etcd/index.ts'
+import { EtcdBackend, EtcdClient } from '../../../../src/backends/etcd/backend.ts'
 import { getPrefixRange } from '../../../../src/backends/etcd/queue/keys.ts'
 import { MAX_CAPACITY, type WaitingResult } from '../../../../src/contract.ts'
 import { sleepFor } from '../../../../src/runtime/runtime.ts'

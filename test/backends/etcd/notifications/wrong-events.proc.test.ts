@@ -6,7 +6,7 @@ import {
   openConnection,
 } from '../../../../src/backends/etcd/grpc/connection.ts'
 import { EVENT_TYPE, type Message } from '../../../../src/backends/etcd/grpc/rpc.ts'
-import { EtcdBackend, EtcdClient } from '../../../../src/backends/etcd/index.ts'
+import { EtcdBackend, EtcdClient } from '../../../../src/backends/etcd/backend.ts'
 import type { LockRequest } from '../../../../src/contract.ts'
 import { closeAfterFile, closeAfterTest } from '../../../harness/helpers/cleanup.ts'
 import {

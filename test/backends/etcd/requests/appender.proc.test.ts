@@ -3,7 +3,7 @@
 import { expect, onTestFinished, test, vi } from 'vitest'
 import { EtcdError, GRPC_STATUS } from '../../../../src/backends/etcd/grpc/errors.ts'
 import type { MessageInit, Method } from '../../../../src/backends/etcd/grpc/rpc.ts'
-import { EtcdBackend, EtcdClient } from '../../../../src/backends/etcd/index.ts'
+import { EtcdBackend, EtcdClient } from '../../../../src/backends/etcd/backend.ts'
 import { getPrefixRange } from '../../../../src/backends/etcd/queue/keys.ts'
 import { EtcdLeases } from '../../../../src/backends/etcd/queue/leases.ts'
 import { DEFAULT_TTL_MS, type LockRequest, MAX_CAPACITY } from '../../../../src/contract.ts'

@@ -2,7 +2,7 @@
 
 import { expect, test, vi } from 'vitest'
 import type { MessageInit } from '../../../../src/backends/etcd/grpc/rpc.ts'
-import { EtcdBackend, EtcdClient } from '../../../../src/backends/etcd/index.ts'
+import { EtcdBackend, EtcdClient } from '../../../../src/backends/etcd/backend.ts'
 import { MAX_CAPACITY, type WaitingResult } from '../../../../src/contract.ts'
 import { realRuntime } from '../../../../src/runtime/runtime.ts'
 import { connect } from '../../../harness/connect.ts'

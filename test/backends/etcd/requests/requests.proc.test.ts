@@ -2,7 +2,7 @@
 
 import { setTimeout as sleep } from 'node:timers/promises'
 import { expect, test, vi } from 'vitest'
-import { EtcdBackend, EtcdClient } from '../../../../src/backends/etcd/index.ts'
+import { EtcdBackend, EtcdClient } from '../../../../src/backends/etcd/backend.ts'
 import { KeyLayout } from '../../../../src/backends/etcd/queue/keys.ts'
 import { EtcdLeases } from '../../../../src/backends/etcd/queue/leases.ts'
 import { Queues } from '../../../../src/backends/etcd/queue/queues.ts'

@@ -11,7 +11,7 @@ import {
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { expect, onTestFinished } from 'vitest'
-import { file, type FileOptions } from '../../../../src/backends/file/index.ts'
+import { file, type FileOptions } from '../../../../src/backends/file/backend.ts'
 import { encodeLine } from '../../../../src/backends/file/log-line.ts'
 import type { Backend, LockRequest, HeldResult } from '../../../../src/contract.ts'
 import {
