@@ -37,7 +37,7 @@ const BACKEND_LAYERS: Readonly<Record<string, string>> = {
   redis: 'drivers queue topology diagnostics',
 }
 /** What the rows above `fencing` may import of a backend. */
-const BACKEND_SURFACE = /^backends\/\w+\/(?:index|backend|store|definition|url)$/
+const BACKEND_SURFACE = /^backends\/\w+\/(?:index|definition|url)$/
 /** A guard shares a backend's drivers, errors and namespaces, but not its queue. */
 const BACKEND_FOR_GUARDS = /^backends\/\w+\/(?:drivers\/)?[^/]+$/
 const DRIVER_ADAPTER = /\/drivers\/(?:ioredis|node-redis)/

@@ -1,7 +1,7 @@
 /** The lock libraries that a replica can use. Each has its default settings, unless it is tuned. */
 
 import { subscribe } from 'node:diagnostics_channel'
-import type { RedisLike } from '../../src/backends/redis/backend.ts'
+import type { RedisLike } from '../../src/backends/redis/index.ts'
 import { DEFAULT_TTL_MS } from '../../src/contract.ts'
 import type * as Holdfast from '../../src/index.ts'
 import * as etcd3 from '../peers/etcd3.ts'

@@ -3,7 +3,7 @@
 import type { Admin, LockStatus } from '../admin/admin.ts'
 import { formatUrl } from '../backend-kit/url/format-url.ts'
 import { normalizeUrl } from '../backend-kit/url/parse-url.ts'
-import type { FileBackend } from '../backends/file/backend.ts'
+import type { FileBackend } from '../backends/file/index.ts'
 import type { ConnectOptions } from '../connect/config.ts'
 import type { Backend } from '../contract.ts'
 import { QUEUE_KINDS, type QueueKind } from '../core/request/options.ts'

@@ -6,7 +6,7 @@
  */
 
 import { MONGODB } from '../backends/mongodb/definition.ts'
-import type { MongoLike } from '../backends/mongodb/store.ts'
+import type { MongoLike } from '../backends/mongodb/index.ts'
 import type { ConnectOptions } from '../connect/config.ts'
 import { type ConnectArguments, connectWith } from '../connect/select-backend.ts'
 import type { Backend } from '../contract.ts'

@@ -6,7 +6,7 @@
  */
 
 import { POSTGRES } from '../backends/postgres/definition.ts'
-import type { PostgresLike } from '../backends/postgres/backend.ts'
+import type { PostgresLike } from '../backends/postgres/index.ts'
 import type { ConnectOptions } from '../connect/config.ts'
 import { type ConnectArguments, connectWith, type DrizzleLike } from '../connect/select-backend.ts'
 import type { Backend } from '../contract.ts'

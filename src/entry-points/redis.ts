@@ -6,7 +6,7 @@
  */
 
 import { REDIS } from '../backends/redis/definition.ts'
-import type { RedisLike } from '../backends/redis/backend.ts'
+import type { RedisLike } from '../backends/redis/index.ts'
 import type { ConnectOptions } from '../connect/config.ts'
 import { type ConnectArguments, connectWith } from '../connect/select-backend.ts'
 import type { Backend } from '../contract.ts'

@@ -4,7 +4,7 @@
  *
  * @module holdfast/testing
  */
-export { memoryBackend } from '../backends/memory/backend.ts'
+export { memoryBackend } from '../backends/memory/index.ts'
 export type { Backend } from '../contract.ts'
 export { conformance } from './conformance.ts'
 export type { ConformanceOptions, ConformanceTest } from './conformance.ts'

@@ -1,5 +1,5 @@
 import { expect, test, vi } from 'vitest'
-import { memoryBackend } from '../../src/backends/memory/backend.ts'
+import { memoryBackend } from '../../src/backends/memory/index.ts'
 import type { Backend, Command } from '../../src/contract.ts'
 import { BackendError } from '../../src/errors/errors.ts'
 import { simulatedTime } from '../../src/testing/simulated.ts'

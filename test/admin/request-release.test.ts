@@ -1,5 +1,5 @@
 import { expect, test } from 'vitest'
-import { memoryBackend } from '../../src/backends/memory/backend.ts'
+import { memoryBackend } from '../../src/backends/memory/index.ts'
 import type { Backend } from '../../src/contract.ts'
 import { connect, type Locks } from '../../src/index.ts'
 import { type SimulatedTime, simulatedTime } from '../../src/testing/simulated.ts'

@@ -1,6 +1,6 @@
 import { expect, test } from 'vitest'
 import { LazyBackend } from '../../src/backend-kit/lazy-backend.ts'
-import { memoryBackend } from '../../src/backends/memory/backend.ts'
+import { memoryBackend } from '../../src/backends/memory/index.ts'
 import { connect } from '../../src/index.ts'
 
 test('a backend that could not be loaded is loaded at the next request', async () => {

@@ -1,7 +1,8 @@
 /** Real etcd members. The matrix also runs three members, one of which may be down. */
 
 import { afterAll, beforeAll } from 'vitest'
-import { EtcdBackend, EtcdClient } from '../../src/backends/etcd/backend.ts'
+import { EtcdBackend } from '../../src/backends/etcd/backend.ts'
+import { EtcdClient } from '../../src/backends/etcd/grpc/client.ts'
 import { createBackendForUrl } from '../../src/connect/connect.ts'
 import type { BackendFixture } from '../../src/testing/index.ts'
 import {

@@ -1,5 +1,5 @@
 import { expect, test } from 'vitest'
-import { memoryBackend } from '../../src/backends/memory/backend.ts'
+import { memoryBackend } from '../../src/backends/memory/index.ts'
 import type { LockRequest } from '../../src/contract.ts'
 import { SimulatedTime, simulatedTime } from '../../src/testing/simulated.ts'
 import { bindCommands, createRequest } from '../harness/helpers/commands.ts'

@@ -2,7 +2,7 @@ import { mkdtempSync, rmSync } from 'node:fs'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { setTimeout as sleep } from 'node:timers/promises'
-import { file } from '../../src/backends/file/backend.ts'
+import { file } from '../../src/backends/file/index.ts'
 import { fakeClock } from '../backends/file/helpers/fake-clock.ts'
 import { describeConformance } from '../harness/helpers/conformance/suite.ts'
 

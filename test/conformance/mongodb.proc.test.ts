@@ -7,7 +7,7 @@ import { LazyBackend } from '../../src/backend-kit/lazy-backend.ts'
 import {
   createMongoBackend,
   createMongoBackendFromClient,
-} from '../../src/backends/mongodb/store.ts'
+} from '../../src/backends/mongodb/index.ts'
 import { loadMongoDriver } from '../../src/backends/mongodb/load-driver.ts'
 import { eventTests } from '../../src/testing/conformance/events.ts'
 import { createServerClock } from '../harness/helpers/conformance/skip-time.ts'

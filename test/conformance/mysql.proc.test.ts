@@ -3,7 +3,7 @@
 import { createPool as withCallbacks } from 'mysql2'
 import { createPool } from 'mysql2/promise'
 import { afterAll, beforeAll, describe } from 'vitest'
-import { createMysqlBackend, createMysqlBackendFromPool } from '../../src/backends/mysql/store.ts'
+import { createMysqlBackend, createMysqlBackendFromPool } from '../../src/backends/mysql/index.ts'
 import { parseMysqlUrl } from '../../src/backends/mysql/url.ts'
 import { createServerClock } from '../harness/helpers/conformance/skip-time.ts'
 import { describeConformance, createRealTimeFixture } from '../harness/helpers/conformance/suite.ts'

@@ -4,12 +4,12 @@ import { PGlite } from '@electric-sql/pglite'
 import pg from 'pg'
 import postgresJs from 'postgres'
 import { afterAll, beforeAll, describe } from 'vitest'
+import { PostgresBackend } from '../../src/backends/postgres/backend.ts'
 import { connectToFirstWritableServer } from '../../src/backends/postgres/connection.ts'
 import {
-  PostgresBackend,
   createPostgresBackend,
   createPostgresBackendForLocation,
-} from '../../src/backends/postgres/backend.ts'
+} from '../../src/backends/postgres/index.ts'
 import { parsePostgresUrl } from '../../src/backends/postgres/url.ts'
 import { eventTests } from '../../src/testing/conformance/events.ts'
 import type { BackendFixture } from '../../src/testing/index.ts'

@@ -1,6 +1,6 @@
 /** A backend with a limited throughput in simulated time, for tests of flow control. */
 
-import { memoryBackend } from '../../src/backends/memory/backend.ts'
+import { memoryBackend } from '../../src/backends/memory/index.ts'
 import type { InternalLimits } from '../../src/connect/config.ts'
 import type { Backend, BackendEvent, Command, CommandResult } from '../../src/contract.ts'
 import type { Locks } from '../../src/locks.ts'

@@ -1,9 +1,9 @@
 /** What a client costs the other sessions of PostgreSQL: row locks, and a wake-up for each NOTIFY. */
 
 import { describe, expect, onTestFinished, test } from 'vitest'
+import { PostgresBackend } from '../../src/backends/postgres/backend.ts'
 import type { Connection } from '../../src/backends/postgres/client.ts'
 import { connectToFirstWritableServer } from '../../src/backends/postgres/connection.ts'
-import { PostgresBackend } from '../../src/backends/postgres/backend.ts'
 import { parsePostgresUrl } from '../../src/backends/postgres/url.ts'
 import type { BackendEvent, LockRequest } from '../../src/contract.ts'
 import { SimulatedTime } from '../../src/testing/simulated.ts'

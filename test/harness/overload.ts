@@ -1,6 +1,6 @@
 /** Offers one name more calls than it can serve, from several replicas, in simulated time. */
 
-import { memoryBackend } from '../../src/backends/memory/backend.ts'
+import { memoryBackend } from '../../src/backends/memory/index.ts'
 import type { Backend, Command } from '../../src/contract.ts'
 import type { AcquireOptions } from '../../src/core/request/options.ts'
 import { getErrorCode } from '../../src/errors/error-info.ts'

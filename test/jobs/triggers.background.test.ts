@@ -1,7 +1,7 @@
 /** How often an externally triggered job runs under realistic schedules, clocks and failures, in simulated time. */
 
 import { expect, test } from 'vitest'
-import { memoryBackend } from '../../src/backends/memory/backend.ts'
+import { memoryBackend } from '../../src/backends/memory/index.ts'
 import type { Job, JobOptions, JobRunOptions } from '../../src/index.ts'
 import { type SimulatedRuntime, simulatedTime } from '../../src/testing/simulated.ts'
 import { connect } from '../harness/connect.ts'

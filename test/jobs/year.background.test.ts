@@ -4,7 +4,7 @@
  */
 
 import { expect, test } from 'vitest'
-import { memoryBackend } from '../../src/backends/memory/backend.ts'
+import { memoryBackend } from '../../src/backends/memory/index.ts'
 import type { JobContext, Locks } from '../../src/index.ts'
 import { type SimulatedRuntime, SimulatedTime } from '../../src/testing/simulated.ts'
 import { connect } from '../harness/connect.ts'

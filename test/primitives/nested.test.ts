@@ -2,7 +2,7 @@
 
 import { EventEmitter } from 'node:events'
 import { expect, test, vi } from 'vitest'
-import { memoryBackend } from '../../src/backends/memory/backend.ts'
+import { memoryBackend } from '../../src/backends/memory/index.ts'
 import { connect } from '../../src/index.ts'
 import { REFUSED, TIMED_OUT } from '../harness/helpers/busy-errors.ts'
 import { collectWarnings, createWorld } from '../harness/helpers/world.ts'

@@ -8,7 +8,7 @@ import {
 } from '@opentelemetry/sdk-metrics'
 import { Registry } from 'prom-client'
 import { expect, onTestFinished, test, vi } from 'vitest'
-import { memoryBackend } from '../../src/backends/memory/backend.ts'
+import { memoryBackend } from '../../src/backends/memory/index.ts'
 import { connect } from '../../src/index.ts'
 import { instrument as otel } from '../../src/telemetry/otel.ts'
 import { instrument as prometheus } from '../../src/telemetry/prometheus.ts'

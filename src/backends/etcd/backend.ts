@@ -20,11 +20,10 @@ import type {
   ConnectionActivity,
   QueueSnapshot,
 } from '../../contract.ts'
-import type { Log } from '../../log/log.ts'
 import { LeaseClock } from '../../runtime/lease-clock.ts'
 import { ExpiringSet } from '../../util/expiring-set.ts'
 import { checkWritable, diagnose } from './diagnose.ts'
-import { EtcdClient } from './grpc/client.ts'
+import type { EtcdClient } from './grpc/client.ts'
 import { toEtcdBackendError } from './grpc/errors.ts'
 import type { KeyRange } from './grpc/rpc.ts'
 import type { KeyPrefixes } from './key-space.ts'
@@ -34,14 +33,7 @@ import { EtcdLeases } from './queue/leases.ts'
 import { Queues } from './queue/queues.ts'
 import { toOwnerId } from './queue/records.ts'
 import { LocalRequests } from './requests/requests.ts'
-import { ETCD_CLAIM_TIMEOUT_MS, type EtcdOptions } from './url.ts'
-
-export { EtcdClient } from './grpc/client.ts'
-
-/** Creates a backend from a parsed `etcd:` URL. */
-export function createEtcdBackend(options: EtcdOptions, log?: Log): EtcdBackend {
-  return new EtcdBackend(new EtcdClient(options, { log }), options)
-}
+import { ETCD_CLAIM_TIMEOUT_MS } from './url.ts'
 
 /** The number of keys that `list` scans per range request, before it inspects their queues. */
 const LIST_PAGE_SIZE = 100

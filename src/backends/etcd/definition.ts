@@ -8,7 +8,7 @@ export const ETCD: BackendDefinition = {
   drivers: [],
   fromUrl(url, { log }) {
     const options = parseEtcdUrl(url)
-    const load = async () => (await import('./backend.ts')).createEtcdBackend(options, log)
+    const load = async () => (await import('./index.ts')).createEtcdBackend(options, log)
     const diagnostics = diagnoseCertificateCheck(
       options.readTlsOptions?.().rejectUnauthorized === false,
       'replace sslmode=require with ca=ca.crt',

@@ -2,9 +2,9 @@
  * The `file:` backend: locks for the processes of one user on one host, without a server.
  *
  * It uses the same lock table as `memory:`. All processes append to a shared log and replay it
- * (`log.ts`, `log-line.ts`). They wake each other through sockets, which also let the kernel report
- * a process's death (`peers.ts`, `owner-monitor.ts`). The directory is private to the user
- * (`directory.ts`).
+ * (`segment-log.ts`, `log-line.ts`). They wake each other through sockets, which also let the
+ * kernel report a process's death (`peers.ts`, `owner-monitor.ts`). The directory is private to the
+ * user (`directory.ts`).
  *
  * Commands issued in the same tick are batched into one log line. Log I/O is synchronous, and
  * normally only touches the page cache.
@@ -13,7 +13,6 @@
 import { existsSync } from 'node:fs'
 import { okDiagnostic } from '../../backend-kit/diagnostics.ts'
 import { closedError } from '../../backend-kit/errors.ts'
-import { LazyBackend } from '../../backend-kit/lazy-backend.ts'
 import { Listeners } from '../../backend-kit/listeners.ts'
 import type {
   Backend,
@@ -29,7 +28,6 @@ import type {
 import { BackendError, StoreRemovedError } from '../../errors/errors.ts'
 import type { ClockReading, QueueEntry, LockTable } from '../../queue/lock-table.ts'
 import { nextTick, nextLoopIteration } from '../../runtime/next-tick.ts'
-import { CAS_CLAIM_TIMEOUT_MS } from '../../store/claim-timeout.ts'
 import { Announcements } from './announcements.ts'
 import { hasChildren, listChildren, observeChildren } from './children.ts'
 import { createMachineClock, type FileClock } from './clock.ts'
@@ -45,7 +43,7 @@ import { toFileError } from './errors.ts'
 import { isInstanceId, type LogOp } from './log-line.ts'
 import { areAllOwnersGone, type OpenStore, OwnerMonitor } from './owner-monitor.ts'
 import { Peers, createInstanceId } from './peers.ts'
-import { FILE_TTL_MS, LOCAL_POLICY } from './policy.ts'
+import { LOCAL_POLICY } from './policy.ts'
 import { hasOwnerExited, identifySelf, type ProcessRecord } from './processes.ts'
 import type { Replica, OpResult } from './replica.ts'
 import { SegmentLog, sealNewestSegment, UnconfirmedRebootError } from './segment-log.ts'
@@ -72,30 +70,6 @@ export interface FileOptions {
    * @defaultValue the host's clock
    */
   readonly clock?: FileClock
-}
-
-/** Creates a backend for the processes of this host. The directory must be on a local disk. */
-export function file(options: FileOptions = {}): FileBackend {
-  return new FileBackend(options)
-}
-
-/**
- * Creates the backend for a `file:` URL: the log-based one on a local disk, or the compare-and-swap
- * one on a network file system, which also covers other hosts.
- */
-export function createFileBackend(options: FileOptions = {}): Backend {
-  const local = file(options)
-  if (!local.isOnNetworkFs) return local
-  void local.close()
-  return new LazyBackend(
-    'file',
-    async () =>
-      (await import('./network-fs/store.ts')).createNetworkFsBackend(
-        local.directory,
-        options.shared ?? false,
-      ),
-    { ttlMs: FILE_TTL_MS, claimTimeoutMs: CAS_CLAIM_TIMEOUT_MS },
-  )
 }
 
 /**

@@ -1,5 +1,5 @@
 import type { BackendDefinition } from '../../backend-kit/backend-definition.ts'
-import { createFileBackend } from './backend.ts'
+import { createFileBackend } from './index.ts'
 import { parseFileUrl } from './url.ts'
 
 export const FILE: BackendDefinition = {

@@ -9,7 +9,7 @@ import { diagnoseCertificateCheck } from '../../backend-kit/url/parse-url.ts'
 import { BackendError } from '../../errors/errors.ts'
 import { CAS_CLAIM_TIMEOUT_MS } from '../../store/claim-timeout.ts'
 import { hasDefaultDatabase } from './driver-internals.ts'
-import type { MongoLike } from './store.ts'
+import type { MongoLike } from './index.ts'
 import { findCollectionName, normalizeMongoUrl } from './url.ts'
 
 const POLICY = { claimTimeoutMs: CAS_CLAIM_TIMEOUT_MS }
@@ -21,7 +21,7 @@ export const MONGODB: BackendDefinition = {
     const normalized = normalizeMongoUrl(url)
     const collectionName = findCollectionName(url)
     const load = async () =>
-      (await import('./store.ts')).createMongoBackend(
+      (await import('./index.ts')).createMongoBackend(
         normalized,
         requestTimeoutMs,
         log,
@@ -44,7 +44,7 @@ export const MONGODB: BackendDefinition = {
       checkApplicationNamespace('mongodb', findMissingDatabase(client), prefix)
     }
     const load = async () =>
-      (await import('./store.ts')).createMongoBackendFromClient(client as MongoLike, log)
+      (await import('./index.ts')).createMongoBackendFromClient(client as MongoLike, log)
     return new LazyBackend('mongodb', load, POLICY)
   },
 }

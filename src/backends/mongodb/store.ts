@@ -13,25 +13,22 @@ import type {
   Db,
   FindOptions,
   MongoClient,
-  MongoClientOptions,
   ServerDescription,
   TopologyDescriptionChangedEvent,
 } from 'mongodb'
 import {
   type ConnectionFactory,
   ConnectionManager,
-  SETUP_TIMEOUT_MS,
 } from '../../backend-kit/connection/connection-manager.ts'
 import type { LookupTracker } from '../../backend-kit/connection/lookup-tracker.ts'
 import { closedError } from '../../backend-kit/errors.ts'
-import { type Backend, type Diagnostic, REQUEST_TIMEOUT_MS } from '../../contract.ts'
+import type { Diagnostic } from '../../contract.ts'
 import { getErrorCode } from '../../errors/error-info.ts'
 import { BackendError } from '../../errors/errors.ts'
 import type { Log } from '../../log/log.ts'
 import { nextLoopIteration } from '../../runtime/next-tick.ts'
 import { realRuntime } from '../../runtime/runtime.ts'
 import { StallAwareTimerQueue } from '../../runtime/timeout-clock.ts'
-import { CasBackend } from '../../store/backend.ts'
 import { RequestBatcher } from '../../store/batch.ts'
 import { InterruptedBatchError } from '../../store/interrupted-batch-error.ts'
 import { listUnexpired, type ScannedName } from '../../store/list-unexpired.ts'
@@ -50,7 +47,7 @@ import {
 } from '../../store/store.ts'
 import { BatchWriter, DUPLICATE_KEY, toWriteConcernTimeoutMs } from './batch.ts'
 import { diagnose, type Topology } from './diagnose.ts'
-import { copyClient, getTopology } from './driver-internals.ts'
+import { getTopology } from './driver-internals.ts'
 import {
   AUTHENTICATION_FAILED,
   MAX_TIME_EXPIRED,
@@ -60,23 +57,7 @@ import {
   isUnsupportedOptionError,
   toMongoError,
 } from './errors.ts'
-import { loadMongoDriver } from './load-driver.ts'
-import { readTlsFiles } from './read-tls-files.ts'
-import { DEFAULT_COLLECTION, getVerificationOptions } from './url.ts'
-
-/** A `MongoClient`, a Mongoose instance, or a Mongoose connection. */
-export interface MongoLike {
-  startSession(...args: never[]): unknown
-}
-
-/** A Mongoose connection, which wraps a `MongoClient`. */
-interface MongooseConnection {
-  /** Resolves once the connection is open. Missing in old versions. */
-  asPromise?(): Promise<unknown>
-  getClient(): MongoClient | undefined
-  /** The database name, which may differ from the one in the URL. Set once connected. */
-  readonly name: string | undefined
-}
+import { DEFAULT_COLLECTION } from './url.ts'
 
 interface StoredDocument {
   readonly _id: string
@@ -138,116 +119,10 @@ const STREAM_RETRY_MS = 1000
 /** The driver's topology types that have no writable server. */
 const NO_PRIMARY_TOPOLOGY_TYPES: ReadonlySet<string> = new Set(['Unknown', 'ReplicaSetNoPrimary'])
 
-/**
- * The `connectTimeoutMS` of a URL that sets none, as in MongoDB's driver specification. Closing a
- * client does not end its handshakes, which would keep the process alive for the driver's 30 s.
- */
-const CONNECT_TIMEOUT_MS = 10_000
-
-/** The client options that override the application's. */
-const REQUIRED_OPTIONS: MongoClientOptions = {
-  // Finding a server includes the DNS lookup and the handshakes.
-  serverSelectionTimeoutMS: SETUP_TIMEOUT_MS,
-  waitQueueTimeoutMS: 0,
-  minPoolSize: 0,
-  maxPoolSize: 10,
-  readPreference: 'primary',
-  // Disable the socket timeout, because an idle change stream takes a second to reply.
-  socketTimeoutMS: 0,
-}
-
-/**
- * Creates a backend with the options of the application's client. It uses a separate client, so
- * that a busy pool cannot delay renewals.
- */
-export async function createMongoBackendFromClient(mongo: MongoLike, log?: Log): Promise<Backend> {
-  // For a Mongoose instance, use its default connection.
-  const source = ('connection' in mongo ? mongo.connection : mongo) as
-    | MongooseConnection
-    | MongoClient
-  const isMongoose = 'getClient' in source
-  try {
-    if (isMongoose) await source.asPromise?.()
-  } catch {
-    // The application gets this error from `mongoose.connect()`.
-  }
-  const appClient = isMongoose ? source.getClient() : source
-  if (!appClient)
-    throw new BackendError(
-      'UNAVAILABLE',
-      'mongodb: this Mongoose connection is not open yet; call mongoose.connect(), or pass the connection that your application opens',
-    )
-  assertDriverVersion(appClient)
-  // Mongoose keeps its option `dbName` from the client, whose own database may be another one.
-  const database = isMongoose ? source.name : appClient.options.dbName
-  if (!database)
-    throw new BackendError(
-      'UNAVAILABLE',
-      'mongodb: Mongoose has failed to connect, so its database is unknown; call mongoose.connect() again, or pass the URL',
-    )
-  const store = new MongoStore(
-    async (closing, lookups) => {
-      const socketOptions = appClient.options.lookup ? {} : lookups.getSocketOptions()
-      const client = copyClient(appClient, { ...socketOptions, ...REQUIRED_OPTIONS })
-      // Let the process exit once the application closes its client, even if it never closes the
-      // locks.
-      const stop = (): void => {
-        store.shouldCloseWhenIdle = () => getTopology(appClient) === undefined
-        store.disconnect()
-      }
-      appClient.on('topologyClosed', stop)
-      closing.addEventListener('abort', () => appClient.off('topologyClosed', stop))
-      return client
-    },
-    REQUEST_TIMEOUT_MS,
-    log,
-    { database, collectionName: DEFAULT_COLLECTION },
-  )
-  return new CasBackend(store, { timeoutMs: Infinity })
-}
-
-/**
- * Rejects drivers before version 4. Many of them do not wait for a majority, so a failover could
- * lose a lock.
- */
-function assertDriverVersion(client: Partial<MongoClient>): void {
-  if (client.options) return
-  const message =
-    'mongodb: this client is too old; install version 4 or later of the package mongodb, or Mongoose 6 or later'
-  throw new BackendError('INVALID_CONFIG', message)
-}
-
-/**
- * Creates a backend for a URL.
- *
- * @param timeoutMs - The client's request timeout, from which the server-side limits are derived.
- */
-export function createMongoBackend(
-  url: string,
-  timeoutMs: number,
-  log?: Log,
-  collectionName: string = DEFAULT_COLLECTION,
-): Backend {
-  const createClient: MongoClientFactory = async (_closing, lookups) => {
-    const { MongoClient: Client } = await loadMongoDriver()
-    const defaults = /[?&]connectTimeoutMS=/i.test(url)
-      ? {}
-      : { connectTimeoutMS: CONNECT_TIMEOUT_MS }
-    const client = new Client(url, {
-      ...defaults,
-      ...lookups.getSocketOptions(),
-      ...REQUIRED_OPTIONS,
-      ...getVerificationOptions(url),
-      ...readTlsFiles(url),
-    })
-    assertDriverVersion(client)
-    return client
-  }
-  const store = new MongoStore(createClient, timeoutMs, log, { collectionName })
-  return new CasBackend(store, { timeoutMs: Infinity })
-}
-
-type MongoClientFactory = (closing: AbortSignal, lookups: LookupTracker) => Promise<MongoClient>
+export type MongoClientFactory = (
+  closing: AbortSignal,
+  lookups: LookupTracker,
+) => Promise<MongoClient>
 
 /** Where the locks are stored. */
 interface MongoNamespace {
@@ -262,7 +137,7 @@ interface MongoConnection {
   readonly collection: Collection<StoredDocument>
 }
 
-class MongoStore implements PooledStore {
+export class MongoStore implements PooledStore {
   readonly kind = 'mongodb'
   maxClockSkewMs = 0
   checksDeadline = true

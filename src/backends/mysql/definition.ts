@@ -12,7 +12,7 @@ export const MYSQL: BackendDefinition = {
   fromUrl(url, { requestTimeoutMs, log }) {
     const location = parseMysqlUrl(url)
     const load = async () =>
-      (await import('./store.ts')).createMysqlBackend(location, requestTimeoutMs, log)
+      (await import('./index.ts')).createMysqlBackend(location, requestTimeoutMs, log)
     const diagnostics = diagnoseCertificateCheck(
       (location.ssl as { rejectUnauthorized?: unknown } | undefined)?.rejectUnauthorized === false,
       'set ssl=true, and ssl-ca=ca.pem for a custom CA',
@@ -25,7 +25,7 @@ export const MYSQL: BackendDefinition = {
       return undefined
     }
     const load = async () =>
-      (await import('./store.ts')).createMysqlBackendFromPool(client as MysqlPool, log)
+      (await import('./index.ts')).createMysqlBackendFromPool(client as MysqlPool, log)
     return new LazyBackend('mysql', load, POLICY)
   },
 }

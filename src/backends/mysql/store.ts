@@ -11,18 +11,12 @@ import type { PoolOptions, ResultSetHeader, RowDataPacket } from 'mysql2/promise
 import { ConnectionManager } from '../../backend-kit/connection/connection-manager.ts'
 import type { LookupTracker } from '../../backend-kit/connection/lookup-tracker.ts'
 import { closedError } from '../../backend-kit/errors.ts'
-import {
-  type Backend,
-  type Diagnostic,
-  type NewServerEvent,
-  REQUEST_TIMEOUT_MS,
-} from '../../contract.ts'
+import type { Diagnostic, NewServerEvent } from '../../contract.ts'
 import { getErrorCode } from '../../errors/error-info.ts'
 import { BackendError } from '../../errors/errors.ts'
-import { Log } from '../../log/log.ts'
+import type { Log } from '../../log/log.ts'
 import { nextLoopIteration } from '../../runtime/next-tick.ts'
 import { realRuntime } from '../../runtime/runtime.ts'
-import { CasBackend } from '../../store/backend.ts'
 import { RequestBatcher } from '../../store/batch.ts'
 import { listUnexpired, type ScannedName } from '../../store/list-unexpired.ts'
 import {
@@ -36,7 +30,6 @@ import { AbandonedThreads } from './abandoned-threads.ts'
 import { BatchExecutor } from './batch.ts'
 import { BlockedRows, isLockWaitTimeout } from './blocked-rows.ts'
 import { diagnose } from './diagnose.ts'
-import { getPoolOptions } from './driver-internals.ts'
 import {
   isServerError,
   isStaleConnectionError,
@@ -68,9 +61,6 @@ import {
   type Query,
 } from './table.ts'
 import { readTopology, type Topology } from './topology.ts'
-import { DEFAULT_TABLE, type MysqlLocation, type MysqlPool } from './url.ts'
-
-export { formatCreateTable } from './table.ts'
 
 // Waiters poll with this query. A proxy may route it to a lagging replica, which is safe: a stale
 // result only delays a waiter.
@@ -113,56 +103,7 @@ interface ReplicationRole {
   readonly trustedUntil: number
 }
 
-/**
- * Creates a backend with the options of the application's pool. It opens its own connections, so
- * that a busy pool cannot delay renewals.
- */
-export function createMysqlBackendFromPool(
-  pool: MysqlPool,
-  log: Log = new Log(realRuntime),
-): Backend {
-  const poolOptions = getPoolOptions(pool)
-  const { host, port, socketPath, localAddress, database, ssl, stream, authPlugins } = poolOptions
-  const { enableCleartextPlugin, insecureAuth, disableEval } = poolOptions
-  const transport = { host, port, socketPath, localAddress, database, ssl, stream, authPlugins }
-  const options = Object.entries({
-    ...transport,
-    enableCleartextPlugin,
-    insecureAuth,
-    disableEval,
-  }).filter(([, value]) => value)
-  const getters = createCredentialGetters(poolOptions)
-  const connectionOptions = Object.defineProperties(Object.fromEntries(options), getters)
-  const store = new MysqlStore(connectionOptions, DEFAULT_TABLE, REQUEST_TIMEOUT_MS, log)
-  return new CasBackend(store, { timeoutMs: Infinity })
-}
-
-/**
- * Returns getters for the current user and password. An Amazon RDS IAM token expires after 15
- * minutes, so applications update their pool's options, and new connections need the new value.
- */
-function createCredentialGetters(options: PoolOptions): PropertyDescriptorMap {
-  const createGetter = (name: 'user' | 'password'): PropertyDescriptor => ({
-    enumerable: true,
-    get: () => options[name],
-  })
-  return { user: createGetter('user'), password: createGetter('password') }
-}
-
-/**
- * Creates a backend from connection options.
- *
- * @param timeoutMs - How long a statement is retried while another transaction locks its row.
- */
-export function createMysqlBackend(
-  { tableName = DEFAULT_TABLE, ...options }: PoolOptions & Pick<MysqlLocation, 'tableName'>,
-  timeoutMs: number = REQUEST_TIMEOUT_MS,
-  log: Log = new Log(realRuntime),
-): Backend {
-  return new CasBackend(new MysqlStore(options, tableName, timeoutMs, log), { timeoutMs: Infinity })
-}
-
-class MysqlStore implements PooledStore {
+export class MysqlStore implements PooledStore {
   readonly kind = 'mysql'
   /**
    * The clock skew to allow for between servers: 0 if there is known to be a single primary.

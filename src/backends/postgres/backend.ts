@@ -25,10 +25,9 @@ import { BackendError } from '../../errors/errors.ts'
 import type { Log } from '../../log/log.ts'
 import { realRuntime, type Runtime } from '../../runtime/runtime.ts'
 import { AbandonedStatementGuard } from './abandoned-statements.ts'
-import { getClientUrl } from './application-schema.ts'
 import { CommandBatcher } from './batch.ts'
-import type { Connection, PostgresLike, ResultRow } from './client.ts'
-import { type ConnectionOpener, connectToFirstWritableServer, createOpener } from './connection.ts'
+import type { Connection, ResultRow } from './client.ts'
+import type { ConnectionOpener } from './connection.ts'
 import { diagnose } from './diagnose.ts'
 import {
   requiresReconnect,
@@ -45,41 +44,6 @@ import { Notifications } from './notifications.ts'
 import { FOR_UPDATE_CLAUSE, NO_LOAD_BALANCE_COMMENT, assertWritable } from './primary.ts'
 import { PromotionDetector } from './promotion-detector.ts'
 import { LIST_PAGE_SIZE } from './schema.ts'
-import { findSchemaName, type PostgresLocation } from './url.ts'
-
-export type { Pglite, PgPool, PostgresJs, PostgresLike } from './client.ts'
-export { buildMigration } from './install.ts'
-export { DEFAULT_SCHEMA } from './namespace.ts'
-
-/**
- * Creates a backend that stores locks in the database of an existing client.
- *
- * @param client - A `pg` pool, a postgres.js instance or a PGlite database. The options of the
- *   first two are used to open one dedicated connection.
- */
-export function createPostgresBackend(client: PostgresLike, log?: Log): PostgresBackend {
-  const open = createOpener(client)
-  // The drivers do not know `lockSchema`, but their clients must exclude those with the same URL.
-  return new PostgresBackend(open, realRuntime, log, findSchemaName(getClientUrl(client)))
-}
-
-/**
- * Creates a backend for a parsed URL.
- *
- * @param timeoutMs - The time within which every address of the URL is tried.
- */
-export function createPostgresBackendForLocation(
-  location: PostgresLocation,
-  timeoutMs?: number,
-  log?: Log,
-): PostgresBackend {
-  return new PostgresBackend(
-    (events, closing) => connectToFirstWritableServer(location, events, closing, timeoutMs),
-    realRuntime,
-    log,
-    location.schemaName,
-  )
-}
 
 export class PostgresBackend implements Backend {
   readonly kind = 'postgres'

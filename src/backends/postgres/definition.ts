@@ -3,7 +3,7 @@ import { type BackendDefinition, poolRequiredError } from '../../backend-kit/bac
 import { LazyBackend } from '../../backend-kit/lazy-backend.ts'
 import { diagnoseCertificateCheck } from '../../backend-kit/url/parse-url.ts'
 import { findApplicationSchema } from './application-schema.ts'
-import type { PostgresLike } from './backend.ts'
+import type { PostgresLike } from './index.ts'
 import { NO_VERIFY } from './tls-settings.ts'
 import { parsePostgresUrl } from './url.ts'
 
@@ -14,7 +14,7 @@ export const POSTGRES: BackendDefinition = {
     const location = parsePostgresUrl(url)
     checkApplicationNamespace('postgres', findApplicationSchema(url), prefix)
     const load = async () =>
-      (await import('./backend.ts')).createPostgresBackendForLocation(location, requestTimeoutMs, log)
+      (await import('./index.ts')).createPostgresBackendForLocation(location, requestTimeoutMs, log)
     const diagnostics = diagnoseCertificateCheck(
       location.tlsAttempts.every((tls) => tls === NO_VERIFY),
       'set sslmode=verify-full, and sslrootcert=ca.pem for a custom CA',
@@ -31,7 +31,7 @@ export const POSTGRES: BackendDefinition = {
     }
     checkApplicationNamespace('postgres', findApplicationSchema(client as PostgresLike), prefix)
     return new LazyBackend('postgres', async () =>
-      (await import('./backend.ts')).createPostgresBackend(client as PostgresLike, log),
+      (await import('./index.ts')).createPostgresBackend(client as PostgresLike, log),
     )
   },
 }

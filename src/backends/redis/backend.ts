@@ -34,7 +34,6 @@ import { realRuntime, type Runtime, type Timer } from '../../runtime/runtime.ts'
 import { assertSafeServer } from './diagnostics/compatibility.ts'
 import { diagnose } from './diagnostics/diagnose.ts'
 import { EvictionGuard, isLockQueue } from './diagnostics/eviction.ts'
-import type { RedisLike } from './drivers/clients.ts'
 import type {
   RedisConnectionFactory,
   Connection,
@@ -52,22 +51,13 @@ import {
   SCRIPTS,
   type ScriptVariants,
 } from './queue/script.ts'
-import { createClientForLocation, createClientFromTemplate } from './topology/connection-factory.ts'
 import { NewServerDetector } from './topology/new-server-detector.ts'
 import { reachAllShards } from './topology/reach-shards.ts'
 import { ReplicaWaitSender } from './topology/replica-wait.ts'
 import { SentinelClient } from './topology/sentinel.ts'
 import { ServerChecks } from './topology/server-checks.ts'
 import { withSlotMoveDetection } from './topology/slot-moves.ts'
-import {
-  CLUSTER_REPLICAS_UNSUPPORTED_MESSAGE,
-  type KeySettings,
-  type ParsedRedisUrl,
-  parseKeySettings,
-  toPlainKeyFormat,
-} from './url.ts'
-
-export type { IoRedisLike, NodeRedisLike, RedisLike } from './drivers/clients.ts'
+import { CLUSTER_REPLICAS_UNSUPPORTED_MESSAGE, type KeySettings, toPlainKeyFormat } from './url.ts'
 
 export interface RedisOptions {
   /**
@@ -82,32 +72,6 @@ export interface RedisOptions {
   readonly allowEviction?: boolean | undefined
   /** See `ConnectOptions.prefix`. Only plain keys depend on it. */
   readonly prefix?: string | undefined
-}
-
-/**
- * Creates a Redis backend from an existing client.
- *
- * @param client - An ioredis or node-redis client, used as a template: the backend only asks a
- *   node-redis client for its database, and leaves it open. The backend opens one connection with
- *   the same options, a second when a request has to wait, and two more with `replicas`.
- * @throws BackendError `INVALID_CONFIG` if `client` is not a Redis client, or `options` are
- *   invalid.
- */
-export function redis(client: RedisLike, options: RedisOptions = {}, log?: Log): RedisBackend {
-  const { factory, settings } = createClientFromTemplate(client)
-  return new RedisBackend(
-    factory,
-    { ...settings, ...parseKeySettings(settings.urls), ...options },
-    { log },
-  )
-}
-
-/** Creates a Redis backend from a parsed URL. */
-export function createRedisBackendFromUrl(
-  location: ParsedRedisUrl & RedisOptions,
-  log?: Log,
-): RedisBackend {
-  return new RedisBackend(createClientForLocation(location), location, { log })
 }
 
 /** Queue names that no lock has. There are enough to reach each shard of a large cluster. */

@@ -7,8 +7,9 @@ import { LazyBackend } from '../../backend-kit/lazy-backend.ts'
 import { diagnoseCertificateCheck } from '../../backend-kit/url/parse-url.ts'
 import { ArgumentRangeError, ArgumentTypeError } from '../../errors/errors.ts'
 import { describeValue } from '../../util/format.ts'
+import type { RedisOptions } from './backend.ts'
 import { readKeyOptions } from './drivers/key-options.ts'
-import type { RedisLike, RedisOptions } from './backend.ts'
+import type { RedisLike } from './index.ts'
 import {
   MAX_REPLICAS,
   PLAIN_KEYS_ADVICE,
@@ -23,7 +24,7 @@ export const REDIS: BackendDefinition = {
   fromUrl(url, { log, ...settings }) {
     const options = parseOptions(settings)
     const location = { ...parseRedisUrl(url), ...options }
-    const load = async () => (await import('./backend.ts')).createRedisBackendFromUrl(location, log)
+    const load = async () => (await import('./index.ts')).createRedisBackendFromUrl(location, log)
     const diagnostics = diagnoseCertificateCheck(
       location.skipCertificateCheck === true,
       'remove sslmode=require, and set NODE_EXTRA_CA_CERTS for a custom CA',
@@ -35,7 +36,7 @@ export const REDIS: BackendDefinition = {
     const options = parseOptions(settings)
     checkApplicationNamespace('redis', findClientKeyPrefix(client), settings.prefix)
     return new LazyBackend('redis', async () =>
-      (await import('./backend.ts')).redis(client as RedisLike, options, log),
+      (await import('./index.ts')).redis(client as RedisLike, options, log),
     )
   },
 }

@@ -38,12 +38,12 @@ export const schema: CliCommand = defineCommand({
 
 async function formatPostgresSql(url = ''): Promise<string> {
   const { findSchemaName } = await import('../../backends/postgres/url.ts')
-  const { buildMigration, DEFAULT_SCHEMA } = await import('../../backends/postgres/backend.ts')
+  const { buildMigration, DEFAULT_SCHEMA } = await import('../../backends/postgres/index.ts')
   return buildMigration(findSchemaName(url) ?? DEFAULT_SCHEMA)
 }
 
 async function formatMysqlSql(url: string | undefined): Promise<string> {
-  const { formatCreateTable } = await import('../../backends/mysql/store.ts')
+  const { formatCreateTable } = await import('../../backends/mysql/index.ts')
   const tableName = url === undefined ? undefined : parseMysqlUrl(url).tableName
   return `${formatCreateTable(tableName ?? DEFAULT_TABLE)};`
 }

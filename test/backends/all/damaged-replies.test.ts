@@ -20,6 +20,8 @@ import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { setImmediate } from 'node:timers/promises'
 import { expect, onTestFinished, test } from 'vitest'
+import { EtcdBackend } from '../../../src/backends/etcd/backend.ts'
+import { EtcdClient } from '../../../src/backends/etcd/grpc/client.ts'
 import type { Connection as EtcdConnection } from '../../../src/backends/etcd/grpc/connection.ts'
 import { grpcStatusToError } from '../../../src/backends/etcd/grpc/errors.ts'
 import * as codecs from '../../../src/backends/etcd/grpc/proto/etcd_pb.ts'
@@ -29,17 +31,16 @@ import {
   type Method,
   type RpcRequest,
 } from '../../../src/backends/etcd/grpc/rpc.ts'
-import { EtcdBackend, EtcdClient } from '../../../src/backends/etcd/backend.ts'
 import { encodeChecksummed } from '../../../src/backends/file/log-line.ts'
 import {
   decodeVersionFile,
   encodeVersionFile,
 } from '../../../src/backends/file/network-fs/version.ts'
-import { memoryBackend } from '../../../src/backends/memory/backend.ts'
-import { CommitMonitor } from '../../../src/backends/postgres/commit-monitor.ts'
+import { memoryBackend } from '../../../src/backends/memory/index.ts'
 import { PostgresBackend } from '../../../src/backends/postgres/backend.ts'
-import type { RedisConnectionFactory } from '../../../src/backends/redis/drivers/connection.ts'
+import { CommitMonitor } from '../../../src/backends/postgres/commit-monitor.ts'
 import { RedisBackend } from '../../../src/backends/redis/backend.ts'
+import type { RedisConnectionFactory } from '../../../src/backends/redis/drivers/connection.ts'
 import { SentinelClient } from '../../../src/backends/redis/topology/sentinel.ts'
 import type { Backend, Command, Op } from '../../../src/contract.ts'
 import { decodeOwnerInfo, describeOverdueHolder } from '../../../src/core/request/owner-info.ts'

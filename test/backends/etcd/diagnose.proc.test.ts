@@ -1,12 +1,13 @@
 /** The findings of `diagnose` that depend on the state of a real server. */
 
 import { expect, test } from 'vitest'
+import { EtcdBackend } from '../../../src/backends/etcd/backend.ts'
+import { EtcdClient } from '../../../src/backends/etcd/grpc/client.ts'
 import {
   type EtcdConnectionFactory,
   openConnection,
 } from '../../../src/backends/etcd/grpc/connection.ts'
 import { EtcdError, GRPC_STATUS } from '../../../src/backends/etcd/grpc/errors.ts'
-import { EtcdBackend, EtcdClient } from '../../../src/backends/etcd/backend.ts'
 import { expectLock, extract, getCommands, runEtcdctlCommand } from '../../docs/advice/helpers.ts'
 import { connect as connectBackend } from '../../harness/connect.ts'
 import { closeAfterTest } from '../../harness/helpers/cleanup.ts'

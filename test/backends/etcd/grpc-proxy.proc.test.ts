@@ -1,6 +1,8 @@
 /** Locks through `etcd grpc-proxy`, which differs from a member in watches, leases and errors. */
 
 import { expect, test, vi } from 'vitest'
+import { EtcdBackend } from '../../../src/backends/etcd/backend.ts'
+import { EtcdClient } from '../../../src/backends/etcd/grpc/client.ts'
 import {
   type EtcdConnectionFactory,
   openConnection,
@@ -13,7 +15,6 @@ import {
 } from '../../../src/backends/etcd/grpc/errors.ts'
 import type { Message, MessageInit } from '../../../src/backends/etcd/grpc/rpc.ts'
 import { Watches } from '../../../src/backends/etcd/grpc/watches.ts'
-import { EtcdBackend, EtcdClient } from '../../../src/backends/etcd/backend.ts'
 import { getPrefixRange } from '../../../src/backends/etcd/queue/keys.ts'
 import { EtcdLeases } from '../../../src/backends/etcd/queue/leases.ts'
 import type { LockRequest } from '../../../src/contract.ts'

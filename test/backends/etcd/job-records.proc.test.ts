@@ -6,8 +6,9 @@
 
 import { EventEmitter, once } from 'node:events'
 import { expect, test, vi } from 'vitest'
+import { EtcdBackend } from '../../../src/backends/etcd/backend.ts'
+import { EtcdClient } from '../../../src/backends/etcd/grpc/client.ts'
 import type { Method } from '../../../src/backends/etcd/grpc/rpc.ts'
-import { EtcdBackend, EtcdClient } from '../../../src/backends/etcd/backend.ts'
 import { connect } from '../../harness/connect.ts'
 import { closeAfterFile, closeAfterTest } from '../../harness/helpers/cleanup.ts'
 import { Etcd, LONG_TIMEOUT } from '../../harness/servers/etcd.ts'

@@ -1,7 +1,7 @@
 /** Calls to a real cluster whose Raft leader changes or is missing. */
 
 import { expect, test } from 'vitest'
-import { EtcdClient } from '../../../src/backends/etcd/backend.ts'
+import { EtcdClient } from '../../../src/backends/etcd/grpc/client.ts'
 import { realRuntime } from '../../../src/runtime/runtime.ts'
 import { closeAfterTest } from '../../harness/helpers/cleanup.ts'
 import { TcpProxy } from '../../harness/proxies/tcp-proxy.ts'

@@ -10,6 +10,8 @@ import { join } from 'node:path'
 import { setTimeout as sleep } from 'node:timers/promises'
 import { promisify } from 'node:util'
 import { describe, expect, test, type TestContext, vi } from 'vitest'
+import { EtcdBackend } from '../../../src/backends/etcd/backend.ts'
+import { EtcdClient } from '../../../src/backends/etcd/grpc/client.ts'
 import { openConnection } from '../../../src/backends/etcd/grpc/connection.ts'
 import {
   GRPC_STATUS,
@@ -17,7 +19,6 @@ import {
   toEtcdBackendError,
   grpcStatusToError,
 } from '../../../src/backends/etcd/grpc/errors.ts'
-import { EtcdBackend, EtcdClient } from '../../../src/backends/etcd/backend.ts'
 import { createBackendForUrl } from '../../../src/connect/connect.ts'
 import { type Backend, type LockRequest, MAX_CAPACITY } from '../../../src/contract.ts'
 import type { Lease, Locks } from '../../../src/index.ts'

@@ -6,7 +6,7 @@
 import { expect, test } from 'vitest'
 import type { FileClock } from '../../../src/backends/file/clock.ts'
 import { LOCAL_POLICY } from '../../../src/backends/file/policy.ts'
-import { memoryBackend } from '../../../src/backends/memory/backend.ts'
+import { memoryBackend } from '../../../src/backends/memory/index.ts'
 import type { LockRequest } from '../../../src/contract.ts'
 import { getSinceRenewalMsIfOverdue } from '../../../src/core/request/owner-info.ts'
 import type { ConnectOptions, Locks } from '../../../src/index.ts'

@@ -15,7 +15,7 @@ import fs, {
 import { syncBuiltinESMExports } from 'node:module'
 import { dirname, join } from 'node:path'
 import { describe, expect, onTestFinished, test, vi } from 'vitest'
-import { createFileBackend } from '../../../src/backends/file/backend.ts'
+import { createFileBackend } from '../../../src/backends/file/index.ts'
 import { encodeChecksummed } from '../../../src/backends/file/log-line.ts'
 import { NetworkFsStore } from '../../../src/backends/file/network-fs/store.ts'
 import { LOG_FORMAT_VERSION } from '../../../src/backends/file/segment-log.ts'

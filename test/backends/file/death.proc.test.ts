@@ -10,7 +10,7 @@ import { join } from 'node:path'
 import { pathToFileURL } from 'node:url'
 import { Worker as Thread } from 'node:worker_threads'
 import { expect, onTestFinished, test } from 'vitest'
-import type * as fileBackend from '../../../src/backends/file/backend.ts'
+import type * as fileBackend from '../../../src/backends/file/index.ts'
 import { until } from '../../harness/clocks/host-clock.ts'
 import { TIMED_OUT } from '../../harness/helpers/busy-errors.ts'
 import { requireNamespaces } from '../../harness/helpers/namespaces.ts'
@@ -22,7 +22,7 @@ import {
 } from '../../harness/helpers/workers.ts'
 
 const DIST_URL = pathToFileURL('dist/index.js').href
-const FILE_BACKEND_URL = pathToFileURL('src/backends/file/backend.ts').href
+const FILE_BACKEND_URL = pathToFileURL('src/backends/file/index.ts').href
 const LONG_TTL = { ttl: '10m' } as const
 
 /** Starts an acquire in the worker, and resolves when it is queued. */

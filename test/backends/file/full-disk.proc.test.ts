@@ -12,7 +12,7 @@ import {
 } from 'node:fs'
 import { join } from 'node:path'
 import { expect, onTestFinished, test, type TestContext } from 'vitest'
-import { file } from '../../../src/backends/file/backend.ts'
+import { file } from '../../../src/backends/file/index.ts'
 import { encodeChecksummed } from '../../../src/backends/file/log-line.ts'
 import { LOG_FORMAT_VERSION } from '../../../src/backends/file/segment-log.ts'
 import type { Backend } from '../../../src/contract.ts'

@@ -8,7 +8,7 @@ import { readdirSync } from 'node:fs'
 import { join, resolve } from 'node:path'
 import { pathToFileURL } from 'node:url'
 import { describe, expect, onTestFinished, test, type TestContext } from 'vitest'
-import type * as fileBackend from '../../../src/backends/file/backend.ts'
+import type * as fileBackend from '../../../src/backends/file/index.ts'
 import { until } from '../../harness/clocks/host-clock.ts'
 import { TIMED_OUT } from '../../harness/helpers/busy-errors.ts'
 import { PID_NAMESPACE, requireNamespaces } from '../../harness/helpers/namespaces.ts'
@@ -158,7 +158,7 @@ describe.each(['codex', 'claude'] as const)(
               stdio: ['ignore', 'ignore', 'ignore', Number(backend.openLivenessHandle())],
             }).pid!
           },
-          { directory: store, module: pathToFileURL('src/backends/file/backend.ts').href, hasMkfifo },
+          { directory: store, module: pathToFileURL('src/backends/file/index.ts').href, hasMkfifo },
         )
         const kill = (): void => void spawnSync('kill', ['-9', String(child)])
         onTestFinished(kill)

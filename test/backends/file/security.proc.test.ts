@@ -12,13 +12,13 @@ import {
 import { userInfo } from 'node:os'
 import { join } from 'node:path'
 import { expect, test } from 'vitest'
-import { file } from '../../../src/backends/file/backend.ts'
+import { file } from '../../../src/backends/file/index.ts'
 import { connect } from '../../../src/index.ts'
 import { startWorker, startWorkers, createTempDirectory } from '../../harness/helpers/workers.ts'
 
 const IS_ROOT = process.getuid?.() === 0
 
-const IMPORT = `import { file } from '${new URL('../../../src/backends/file/backend.ts', import.meta.url).href}'`
+const IMPORT = `import { file } from '${new URL('../../../src/backends/file/index.ts', import.meta.url).href}'`
 const NODE_ARGS = ['--no-warnings', '--input-type=module', '-e']
 
 test('the directory of a user comes from the account, whatever the environment says', () => {

@@ -7,7 +7,7 @@ import {
   toUpdateStatement,
   type UpdateReply,
 } from '../../../src/backends/mongodb/batch.ts'
-import { createMongoBackend } from '../../../src/backends/mongodb/store.ts'
+import { createMongoBackend } from '../../../src/backends/mongodb/index.ts'
 import type { Backend } from '../../../src/contract.ts'
 import { CasBackend } from '../../../src/store/backend.ts'
 import { holdEach, releaseEach, renewEach, testBatching } from '../../harness/helpers/batching.ts'

@@ -2,7 +2,7 @@
 
 import { MongoClient } from 'mongodb'
 import { afterAll, beforeAll, describe, expect, onTestFinished, test } from 'vitest'
-import { createMongoBackend } from '../../../src/backends/mongodb/store.ts'
+import { createMongoBackend } from '../../../src/backends/mongodb/index.ts'
 import { acquireEach } from '../../harness/helpers/acquire-each.ts'
 import { closeAfterTest } from '../../harness/helpers/cleanup.ts'
 import { DatabaseServer, SINGLE_MONGODB } from '../../harness/servers/database.ts'

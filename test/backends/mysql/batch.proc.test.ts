@@ -10,7 +10,7 @@ import {
 } from 'mysql2/promise'
 import { afterAll, beforeAll, describe, expect, onTestFinished, test, vi } from 'vitest'
 import { isBatchingVersion } from '../../../src/backends/mysql/batch-support.ts'
-import { createMysqlBackend } from '../../../src/backends/mysql/store.ts'
+import { createMysqlBackend } from '../../../src/backends/mysql/index.ts'
 import {
   decodeWrittenMask,
   toBatchInsert,

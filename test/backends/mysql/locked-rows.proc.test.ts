@@ -1,6 +1,6 @@
 import { createConnection } from 'mysql2/promise'
 import { expect, test } from 'vitest'
-import { createMysqlBackend } from '../../../src/backends/mysql/store.ts'
+import { createMysqlBackend } from '../../../src/backends/mysql/index.ts'
 import { parseMysqlUrl } from '../../../src/backends/mysql/url.ts'
 import { acquireEach } from '../../harness/helpers/acquire-each.ts'
 import { closeAfterTest } from '../../harness/helpers/cleanup.ts'

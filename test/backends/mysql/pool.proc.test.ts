@@ -3,7 +3,7 @@
 import { connect as connectTo } from 'node:net'
 import { type Connection, createConnection } from 'mysql2/promise'
 import { afterAll, beforeAll, describe, expect, onTestFinished, test } from 'vitest'
-import { createMysqlBackend } from '../../../src/backends/mysql/store.ts'
+import { createMysqlBackend } from '../../../src/backends/mysql/index.ts'
 import { parseMysqlUrl } from '../../../src/backends/mysql/url.ts'
 import type { Backend } from '../../../src/contract.ts'
 import { MAX_BATCH_SIZE } from '../../../src/store/batch.ts'

@@ -13,7 +13,7 @@ import {
 } from 'mysql2/promise'
 import { DataSource } from 'typeorm'
 import { afterAll, beforeAll, describe, expect, onTestFinished, test, vi } from 'vitest'
-import { createMysqlBackend } from '../../../src/backends/mysql/store.ts'
+import { createMysqlBackend } from '../../../src/backends/mysql/index.ts'
 import { formatCreateTable } from '../../../src/backends/mysql/table.ts'
 import { parseMysqlUrl } from '../../../src/backends/mysql/url.ts'
 import type { Locks } from '../../../src/index.ts'

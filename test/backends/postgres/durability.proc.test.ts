@@ -2,8 +2,8 @@
 
 import postgres3 from 'postgres3'
 import { describe, expect, onTestFinished, test } from 'vitest'
-import { connectToFirstWritableServer } from '../../../src/backends/postgres/connection.ts'
 import { PostgresBackend } from '../../../src/backends/postgres/backend.ts'
+import { connectToFirstWritableServer } from '../../../src/backends/postgres/connection.ts'
 import { parsePostgresUrl } from '../../../src/backends/postgres/url.ts'
 import { connect } from '../../harness/connect.ts'
 import { closeAfterTest } from '../../harness/helpers/cleanup.ts'

@@ -2,8 +2,9 @@
 
 import postgres from 'postgres'
 import { describe, expect, test } from 'vitest'
+import { PostgresBackend } from '../../../src/backends/postgres/backend.ts'
 import { connectToFirstWritableServer } from '../../../src/backends/postgres/connection.ts'
-import { PostgresBackend, buildMigration } from '../../../src/backends/postgres/backend.ts'
+import { buildMigration } from '../../../src/backends/postgres/index.ts'
 import { parsePostgresUrl } from '../../../src/backends/postgres/url.ts'
 import { LOCK_DELAY_MS } from '../../../src/contract.ts'
 import { DAY_MS } from '../../../src/util/time-units.ts'

@@ -2,12 +2,12 @@
 
 import { Redis } from 'ioredis'
 import { expect, onTestFinished, test } from 'vitest'
+import { RedisBackend } from '../../../src/backends/redis/backend.ts'
 import type {
   RedisConnectionFactory,
   RunScript,
 } from '../../../src/backends/redis/drivers/connection.ts'
 import { adaptClient, createScriptRunner } from '../../../src/backends/redis/drivers/index.ts'
-import { RedisBackend } from '../../../src/backends/redis/backend.ts'
 import { BatchSender, type ScriptSender } from '../../../src/backends/redis/queue/batch.ts'
 import { KeyBuilder } from '../../../src/backends/redis/queue/keys.ts'
 import type { Command, LockRequest } from '../../../src/contract.ts'

@@ -5,8 +5,8 @@
 
 import { Redis } from 'ioredis'
 import { expect, test } from 'vitest'
-import { adaptClient } from '../../../src/backends/redis/drivers/index.ts'
 import { RedisBackend } from '../../../src/backends/redis/backend.ts'
+import { adaptClient } from '../../../src/backends/redis/drivers/index.ts'
 import { connect, type Locks } from '../../../src/index.ts'
 import { simulatedTime } from '../../../src/testing/simulated.ts'
 import { closeAfterFile, closeAfterTest } from '../../harness/helpers/cleanup.ts'

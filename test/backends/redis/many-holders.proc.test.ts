@@ -2,8 +2,8 @@
 
 import { Redis } from 'ioredis'
 import { expect, test } from 'vitest'
-import { adaptClient } from '../../../src/backends/redis/drivers/index.ts'
 import { RedisBackend } from '../../../src/backends/redis/backend.ts'
+import { adaptClient } from '../../../src/backends/redis/drivers/index.ts'
 import { type AcquireResult, type LockRequest, MAX_CAPACITY } from '../../../src/contract.ts'
 import { LockTable, type QueueCommand } from '../../../src/queue/lock-table.ts'
 import { closeAfterFile } from '../../harness/helpers/cleanup.ts'

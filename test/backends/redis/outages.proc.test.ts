@@ -6,7 +6,7 @@
 import { Redis } from 'ioredis'
 import { createClient } from 'redis'
 import { beforeEach, expect, onTestFinished, test } from 'vitest'
-import type { RedisLike } from '../../../src/backends/redis/backend.ts'
+import type { RedisLike } from '../../../src/backends/redis/index.ts'
 import { connect, type Locks } from '../../../src/index.ts'
 import { closeAfterTest } from '../../harness/helpers/cleanup.ts'
 import { acquireDuringOutage } from '../../harness/helpers/outage.ts'

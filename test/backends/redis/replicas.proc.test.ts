@@ -6,13 +6,13 @@ import { once } from 'node:events'
 import { Cluster, Redis } from 'ioredis'
 import { createClient } from 'redis'
 import { afterEach, describe, expect, onTestFinished, test, vi } from 'vitest'
+import { RedisBackend } from '../../../src/backends/redis/backend.ts'
 import { adaptClient } from '../../../src/backends/redis/drivers/index.ts'
 import {
   createRedisBackendFromUrl,
   redis,
-  RedisBackend,
   type RedisLike,
-} from '../../../src/backends/redis/backend.ts'
+} from '../../../src/backends/redis/index.ts'
 import { createClientForLocation } from '../../../src/backends/redis/topology/connection-factory.ts'
 import { parseRedisUrl } from '../../../src/backends/redis/url.ts'
 import type { Locks } from '../../../src/index.ts'

@@ -2,8 +2,8 @@
 
 import { Redis } from 'ioredis'
 import { afterAll, beforeEach, describe, expect, onTestFinished, test } from 'vitest'
-import { adaptClient } from '../../../src/backends/redis/drivers/index.ts'
 import { RedisBackend } from '../../../src/backends/redis/backend.ts'
+import { adaptClient } from '../../../src/backends/redis/drivers/index.ts'
 import { connect, type Locks } from '../../../src/index.ts'
 import { FakeClock } from '../../harness/clocks/fake-clock.ts'
 import { closeAfterFile, closeAfterTest } from '../../harness/helpers/cleanup.ts'

@@ -4,8 +4,8 @@ import assert from 'node:assert/strict'
 import * as fc from 'fast-check'
 import { Redis } from 'ioredis'
 import { expect, onTestFinished, test } from 'vitest'
-import { adaptClient } from '../../../src/backends/redis/drivers/index.ts'
 import { RedisBackend } from '../../../src/backends/redis/backend.ts'
+import { adaptClient } from '../../../src/backends/redis/drivers/index.ts'
 import { createScriptVariants } from '../../../src/backends/redis/queue/script.ts'
 import {
   type AcquireResult,

@@ -11,8 +11,8 @@ import * as nodeRedis from 'redis'
 import { describe, expect, onTestFinished, test, vi } from 'vitest'
 import { LookupTracker } from '../../../src/backend-kit/connection/lookup-tracker.ts'
 import type { Address } from '../../../src/backend-kit/url/parse-url.ts'
-import type { RedisConnectionFactory } from '../../../src/backends/redis/drivers/connection.ts'
 import { RedisBackend } from '../../../src/backends/redis/backend.ts'
+import type { RedisConnectionFactory } from '../../../src/backends/redis/drivers/connection.ts'
 import {
   createClientForLocation,
   createClientFromTemplate,

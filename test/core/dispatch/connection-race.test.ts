@@ -2,7 +2,7 @@
 
 import { expect, test } from 'vitest'
 import { ConnectionManager } from '../../../src/backend-kit/connection/connection-manager.ts'
-import { memoryBackend } from '../../../src/backends/memory/backend.ts'
+import { memoryBackend } from '../../../src/backends/memory/index.ts'
 import { getQueueName } from '../../../src/command.ts'
 import type { Backend, Command, CommandResult } from '../../../src/contract.ts'
 import { BackendError } from '../../../src/errors/errors.ts'

@@ -1,7 +1,7 @@
 /** A firewall silently drops an idle connection. The client resends its commands over a new one. */
 
 import { describe, expect, test } from 'vitest'
-import { memoryBackend } from '../../../src/backends/memory/backend.ts'
+import { memoryBackend } from '../../../src/backends/memory/index.ts'
 import type { Backend, Command, CommandResult } from '../../../src/contract.ts'
 import { BackendError } from '../../../src/errors/errors.ts'
 import { connect, type ConnectOptions, type Locks } from '../../../src/index.ts'

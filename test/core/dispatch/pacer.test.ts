@@ -1,7 +1,7 @@
 /** Callers must not keep a server so busy that each of their grants expires before it arrives. */
 
 import { expect, test } from 'vitest'
-import { memoryBackend } from '../../../src/backends/memory/backend.ts'
+import { memoryBackend } from '../../../src/backends/memory/index.ts'
 import { Dispatcher, type Priority } from '../../../src/core/dispatch/dispatcher.ts'
 import type { Locks } from '../../../src/locks.ts'
 import { Log } from '../../../src/log/log.ts'

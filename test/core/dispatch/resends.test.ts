@@ -1,7 +1,7 @@
 /** How often the client resends a command, if the resends fail too. */
 
 import { expect, test } from 'vitest'
-import { memoryBackend } from '../../../src/backends/memory/backend.ts'
+import { memoryBackend } from '../../../src/backends/memory/index.ts'
 import { BackendError } from '../../../src/errors/errors.ts'
 import { connect } from '../../../src/index.ts'
 import { sleepFor } from '../../../src/runtime/runtime.ts'

@@ -1,7 +1,7 @@
 /** The server loses its data: holders lose their leases, and waiters queue again after a pause. */
 
 import { expect, test } from 'vitest'
-import { memoryBackend } from '../../../src/backends/memory/backend.ts'
+import { memoryBackend } from '../../../src/backends/memory/index.ts'
 import type { Backend, BackendEvent, Command } from '../../../src/contract.ts'
 import { BackendError } from '../../../src/errors/errors.ts'
 import { connect, type Locks } from '../../../src/index.ts'

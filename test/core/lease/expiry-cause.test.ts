@@ -1,7 +1,7 @@
 /** The error of an expired lease says whether the process itself held up the renewals. */
 
 import { expect, test } from 'vitest'
-import { memoryBackend } from '../../../src/backends/memory/backend.ts'
+import { memoryBackend } from '../../../src/backends/memory/index.ts'
 import { connect } from '../../../src/connect/connect.ts'
 import { BackendError } from '../../../src/errors/errors.ts'
 import { sleepFor } from '../../../src/runtime/runtime.ts'

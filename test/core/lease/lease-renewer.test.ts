@@ -1,5 +1,5 @@
 import { expect, test } from 'vitest'
-import { memoryBackend } from '../../../src/backends/memory/backend.ts'
+import { memoryBackend } from '../../../src/backends/memory/index.ts'
 import { connect } from '../../../src/connect/connect.ts'
 import type { Backend } from '../../../src/contract.ts'
 import { BackendError } from '../../../src/errors/errors.ts'

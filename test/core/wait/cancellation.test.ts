@@ -1,5 +1,5 @@
 import { expect, test, vi } from 'vitest'
-import { memoryBackend } from '../../../src/backends/memory/backend.ts'
+import { memoryBackend } from '../../../src/backends/memory/index.ts'
 import { connect } from '../../../src/index.ts'
 import { simulatedTime } from '../../../src/testing/simulated.ts'
 import { REFUSED, TIMED_OUT } from '../../harness/helpers/busy-errors.ts'

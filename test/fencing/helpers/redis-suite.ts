@@ -1,7 +1,7 @@
 /** The tests of `redisGuard` that every Redis client must pass. */
 
 import { beforeAll, expect, test } from 'vitest'
-import type { RedisLike } from '../../../src/backends/redis/backend.ts'
+import type { RedisLike } from '../../../src/backends/redis/index.ts'
 import { type Holder, type RedisGuard, redisGuard } from '../../../src/fencing/index.ts'
 import { connect } from '../../../src/index.ts'
 import { closeAfterTest } from '../../harness/helpers/cleanup.ts'

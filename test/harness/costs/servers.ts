@@ -2,9 +2,10 @@
 
 import { Redis } from 'ioredis'
 import { Client } from 'pg'
-import { EtcdBackend, EtcdClient } from '../../../src/backends/etcd/backend.ts'
-import { connectToFirstWritableServer } from '../../../src/backends/postgres/connection.ts'
+import { EtcdBackend } from '../../../src/backends/etcd/backend.ts'
+import { EtcdClient } from '../../../src/backends/etcd/grpc/client.ts'
 import { PostgresBackend } from '../../../src/backends/postgres/backend.ts'
+import { connectToFirstWritableServer } from '../../../src/backends/postgres/connection.ts'
 import { parsePostgresUrl } from '../../../src/backends/postgres/url.ts'
 import { RedisBackend } from '../../../src/backends/redis/backend.ts'
 import { createClientForLocation } from '../../../src/backends/redis/topology/connection-factory.ts'

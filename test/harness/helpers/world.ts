@@ -2,7 +2,7 @@
 
 import { subscribe, unsubscribe } from 'node:diagnostics_channel'
 import { onTestFinished, vi } from 'vitest'
-import { memoryBackend } from '../../../src/backends/memory/backend.ts'
+import { memoryBackend } from '../../../src/backends/memory/index.ts'
 import type { ConnectOptions, InternalLimits } from '../../../src/connect/config.ts'
 import type { Backend } from '../../../src/contract.ts'
 import type { HoldfastEvents } from '../../../src/core/lease/events.ts'

@@ -1,6 +1,6 @@
 /** Finds the leader of an etcd cluster. */
 
-import { EtcdClient } from '../../../src/backends/etcd/backend.ts'
+import { EtcdClient } from '../../../src/backends/etcd/grpc/client.ts'
 import { eventually } from '../clocks/host-clock.ts'
 import type { Etcd } from './etcd.ts'
 

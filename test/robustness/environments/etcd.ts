@@ -1,6 +1,6 @@
 /** The faults of an etcd cluster of three members. */
 
-import { EtcdClient } from '../../../src/backends/etcd/backend.ts'
+import { EtcdClient } from '../../../src/backends/etcd/grpc/client.ts'
 import { hostNow, sleep } from '../../harness/clocks/host-clock.ts'
 import { pick } from '../../harness/random.ts'
 import { waitForLeader } from '../../harness/servers/etcd-leader.ts'

@@ -2,6 +2,8 @@
 
 import { once } from 'node:events'
 import { expect, test } from 'vitest'
+import { EtcdBackend } from '../../../../src/backends/etcd/backend.ts'
+import { EtcdClient } from '../../../../src/backends/etcd/grpc/client.ts'
 import type { Connection } from '../../../../src/backends/etcd/grpc/connection.ts'
 import {
   EtcdError,
@@ -9,7 +11,6 @@ import {
   grpcStatusToError,
   toEtcdBackendError,
 } from '../../../../src/backends/etcd/grpc/errors.ts'
-import { EtcdBackend, EtcdClient } from '../../../../src/backends/etcd/backend.ts'
 import { sleepFor } from '../../../../src/runtime/runtime.ts'
 import { SimulatedTime } from '../../../../src/testing/simulated.ts'
 import { connect } from '../../../harness/connect.ts'

@@ -1,12 +1,13 @@
 /** Watches on a real server, whose connection fails at a critical moment. */
 
 import { expect, test, vi } from 'vitest'
+import { EtcdBackend } from '../../../../src/backends/etcd/backend.ts'
+import { EtcdClient } from '../../../../src/backends/etcd/grpc/client.ts'
 import {
   type EtcdConnectionFactory,
   openConnection,
 } from '../../../../src/backends/etcd/grpc/connection.ts'
 import { Watches } from '../../../../src/backends/etcd/grpc/watches.ts'
-import { EtcdBackend, EtcdClient } from '../../../../src/backends/etcd/backend.ts'
 import { getPrefixRange } from '../../../../src/backends/etcd/queue/keys.ts'
 import { MAX_CAPACITY, type WaitingResult } from '../../../../src/contract.ts'
 import { sleepFor } from '../../../../src/runtime/runtime.ts'

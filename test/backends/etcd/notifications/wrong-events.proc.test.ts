@@ -1,12 +1,13 @@
 /** Wrong watch events may cost a round trip, but never a lock. */
 
 import { expect, test, vi } from 'vitest'
+import { EtcdBackend } from '../../../../src/backends/etcd/backend.ts'
+import { EtcdClient } from '../../../../src/backends/etcd/grpc/client.ts'
 import {
   type EtcdConnectionFactory,
   openConnection,
 } from '../../../../src/backends/etcd/grpc/connection.ts'
 import { EVENT_TYPE, type Message } from '../../../../src/backends/etcd/grpc/rpc.ts'
-import { EtcdBackend, EtcdClient } from '../../../../src/backends/etcd/backend.ts'
 import type { LockRequest } from '../../../../src/contract.ts'
 import { closeAfterFile, closeAfterTest } from '../../../harness/helpers/cleanup.ts'
 import {

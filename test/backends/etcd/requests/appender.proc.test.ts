@@ -1,9 +1,10 @@
 /** How many transactions and keys it takes to append requests, on a real server. */
 
 import { expect, onTestFinished, test, vi } from 'vitest'
+import { EtcdBackend } from '../../../../src/backends/etcd/backend.ts'
+import { EtcdClient } from '../../../../src/backends/etcd/grpc/client.ts'
 import { EtcdError, GRPC_STATUS } from '../../../../src/backends/etcd/grpc/errors.ts'
 import type { MessageInit, Method } from '../../../../src/backends/etcd/grpc/rpc.ts'
-import { EtcdBackend, EtcdClient } from '../../../../src/backends/etcd/backend.ts'
 import { getPrefixRange } from '../../../../src/backends/etcd/queue/keys.ts'
 import { EtcdLeases } from '../../../../src/backends/etcd/queue/leases.ts'
 import { DEFAULT_TTL_MS, type LockRequest, MAX_CAPACITY } from '../../../../src/contract.ts'

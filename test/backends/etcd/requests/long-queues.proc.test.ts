@@ -1,8 +1,9 @@
 /** What a request costs must not depend on the number of other requests for its name. */
 
 import { expect, test, vi } from 'vitest'
+import { EtcdBackend } from '../../../../src/backends/etcd/backend.ts'
+import { EtcdClient } from '../../../../src/backends/etcd/grpc/client.ts'
 import type { MessageInit } from '../../../../src/backends/etcd/grpc/rpc.ts'
-import { EtcdBackend, EtcdClient } from '../../../../src/backends/etcd/backend.ts'
 import { MAX_CAPACITY, type WaitingResult } from '../../../../src/contract.ts'
 import { realRuntime } from '../../../../src/runtime/runtime.ts'
 import { connect } from '../../../harness/connect.ts'

@@ -2,7 +2,8 @@
 
 import { setTimeout as sleep } from 'node:timers/promises'
 import { expect, test, vi } from 'vitest'
-import { EtcdBackend, EtcdClient } from '../../../../src/backends/etcd/backend.ts'
+import { EtcdBackend } from '../../../../src/backends/etcd/backend.ts'
+import { EtcdClient } from '../../../../src/backends/etcd/grpc/client.ts'
 import { KeyLayout } from '../../../../src/backends/etcd/queue/keys.ts'
 import { EtcdLeases } from '../../../../src/backends/etcd/queue/leases.ts'
 import { Queues } from '../../../../src/backends/etcd/queue/queues.ts'

@@ -11,7 +11,8 @@ import {
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { expect, onTestFinished } from 'vitest'
-import { file, type FileOptions } from '../../../../src/backends/file/backend.ts'
+import type { FileOptions } from '../../../../src/backends/file/backend.ts'
+import { file } from '../../../../src/backends/file/index.ts'
 import { encodeLine } from '../../../../src/backends/file/log-line.ts'
 import type { Backend, LockRequest, HeldResult } from '../../../../src/contract.ts'
 import {
