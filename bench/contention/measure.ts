@@ -1,13 +1,13 @@
 /** Measures the rate and the waits of callers that loop on one lock. */
 
 import { hostNow } from '../../test/harness/clocks/host-clock.ts'
-import type { ContentionResult } from './contention-result.ts'
-import { checkExclusion } from './exclusion.ts'
-import { GO_MUTEX, type Group, REDISSON, SYNCGUARD } from './groups.ts'
-import { type LoopResult, type Sample, summarizeWaits } from './loop.ts'
-import { START_DELAY_MS } from './processes.ts'
-import { bounded, runRounds } from './rounds.ts'
-import { isAvailable, MACHINE, withServers, type Workers } from './servers.ts'
+import { GO_MUTEX, type Group, REDISSON, SYNCGUARD } from '../lib/contestants/groups.ts'
+import { checkExclusion } from '../lib/exclusion.ts'
+import { START_DELAY_MS } from '../lib/processes.ts'
+import { bounded, runRounds } from '../lib/rounds.ts'
+import { isAvailable, MACHINE, withServers, type Workers } from '../lib/servers.ts'
+import type { ContentionResult } from './results.ts'
+import { type LoopResult, type Sample, summarizeWaits } from './workload.ts'
 
 const PROCESSES = 3
 const CALLERS_PER_PROCESS = 4

@@ -1,6 +1,5 @@
 /** Formats the results of the contention benchmark, and writes them into the documentation. */
 
-import { type ContentionResult, getMedians } from './contention-result.ts'
 import {
   formatCell,
   formatHead,
@@ -9,8 +8,9 @@ import {
   formatRow,
   mergeResults,
   updatePage,
-} from './page.ts'
-import { TITLES } from './plot.ts'
+} from '../lib/page.ts'
+import { TITLES } from '../lib/plot.ts'
+import { type ContentionResult, getMedians } from './results.ts'
 
 /** The published results. They let a later run replace those of a single server. */
 const RESULTS = new URL('../results/contention.json', import.meta.url)

@@ -1,8 +1,8 @@
 /** The results of the contention benchmark, as bench/results/contention.json stores them. */
 
-import type { Group } from './groups.ts'
-import type { Sample } from './loop.ts'
-import { median } from './processes.ts'
+import type { Group } from '../lib/contestants/groups.ts'
+import { median } from '../lib/processes.ts'
+import type { Sample } from './workload.ts'
 
 export interface Hold {
   readonly holdMs: number

@@ -2,8 +2,8 @@
 
 import { setTimeout as sleep } from 'node:timers/promises'
 import { hostNow } from '../../test/harness/clocks/host-clock.ts'
+import type { CriticalSection } from '../lib/exclusion.ts'
 import type { Locker } from '../peers/shared/speed.ts'
-import type { CriticalSection } from './exclusion.ts'
 
 /**
  * How long the remaining waiters have to leave after the window. A caller that is in a longer

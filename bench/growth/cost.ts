@@ -2,9 +2,9 @@
 
 import { setTimeout as sleep } from 'node:timers/promises'
 import { hostNow } from '../../test/harness/clocks/host-clock.ts'
+import type { Group } from '../lib/contestants/groups.ts'
 import { cpuOfServers } from '../lib/cpu.ts'
 import { checkExclusion } from '../lib/exclusion.ts'
-import type { Group } from '../lib/groups.ts'
 import type { Worker } from '../lib/processes.ts'
 import { bounded } from '../lib/rounds.ts'
 import { MACHINE, withServers } from '../lib/servers.ts'

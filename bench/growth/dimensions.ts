@@ -1,6 +1,6 @@
 /** The parts and sizes that the growth benchmark measures. */
 
-import type { Group } from '../lib/groups.ts'
+import type { Group } from '../lib/contestants/groups.ts'
 import type { Shape } from './workload.ts'
 
 export const PARTS = ['goodput', 'clients', 'waiters', 'permits', 'held'] as const

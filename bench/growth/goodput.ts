@@ -2,8 +2,8 @@
 
 import { randomUUID } from 'node:crypto'
 import { hostNow } from '../../test/harness/clocks/host-clock.ts'
+import type { Group } from '../lib/contestants/groups.ts'
 import { checkExclusion } from '../lib/exclusion.ts'
-import type { Group } from '../lib/groups.ts'
 import { getLatency } from '../lib/latency.ts'
 import { getReleaseModule } from '../lib/release.ts'
 import { bounded } from '../lib/rounds.ts'

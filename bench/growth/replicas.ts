@@ -1,6 +1,6 @@
 /** A process of the goodput benchmark. It hosts replicas, each of which has its own client. */
 
-import { type Group, GROUPS } from '../lib/groups.ts'
+import { type Group, GROUPS } from '../lib/contestants/groups.ts'
 import { serveJobs } from '../lib/processes.ts'
 import type { Contestant, Location, Open } from '../peers/shared/speed.ts'
 import { type Offer, offerCalls } from './workload.ts'

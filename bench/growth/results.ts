@@ -1,6 +1,6 @@
 /** The results of the growth benchmark, as bench/results/growth.json stores them. */
 
-import type { Group } from '../lib/groups.ts'
+import type { Group } from '../lib/contestants/groups.ts'
 import { median } from '../lib/processes.ts'
 import type { CostPart } from './dimensions.ts'
 import type { Scenario } from './scenarios.ts'

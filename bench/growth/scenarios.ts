@@ -1,6 +1,6 @@
 /** The overloads that the goodput benchmark measures, and the contestants in each. */
 
-import type { Group } from '../lib/groups.ts'
+import type { Group } from '../lib/contestants/groups.ts'
 import { RELEASE } from '../lib/release.ts'
 
 /** When a caller gives up. */

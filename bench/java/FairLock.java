@@ -11,7 +11,7 @@ import org.redisson.config.Config;
 
 record Request(int id, String command, Job argument) {}
 
-/** The Loop of bench/lib/loop.ts. The job "names" has only {@code count} and {@code ms}. */
+/** The Loop of bench/contention/workload.ts. The job "names" has only {@code count} and {@code ms}. */
 record Job(String name, int count, int holdMs, double startAt, double ms) {}
 
 record CriticalSection(String name, double grantedAt, double endedAt) {}

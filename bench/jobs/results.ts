@@ -1,6 +1,6 @@
 /** The results of the jobs benchmark, as bench/results/jobs.json stores them. */
 
-import { getPercentile } from '../lib/loop.ts'
+import { getPercentile } from '../contention/workload.ts'
 import type { Scheduler, Server } from './schedulers.ts'
 
 /** One call of a job's function. Times are Unix milliseconds. */

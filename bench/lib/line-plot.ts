@@ -1,6 +1,6 @@
 /** Draws lines against a load: one row for each server, with two panels. */
 
-import type { Group } from './groups.ts'
+import type { Group } from './contestants/groups.ts'
 import { THEME } from './plot.ts'
 
 /** The layout, in pixels. */

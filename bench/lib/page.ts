@@ -1,7 +1,7 @@
 /** Formats tables, and writes them into the generated parts of the documentation. */
 
 import { readFileSync, writeFileSync } from 'node:fs'
-import type { Group } from './groups.ts'
+import type { Group } from './contestants/groups.ts'
 import { TITLES } from './plot.ts'
 
 export const CAPACITY_PAGE = 'docs/capacity.md'

@@ -1,6 +1,6 @@
 /** What the plots have in common. */
 
-import type { Group } from './groups.ts'
+import type { Group } from './contestants/groups.ts'
 
 export const TITLES: Readonly<Record<Group, string>> = {
   memory: 'In memory',

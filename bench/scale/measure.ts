@@ -1,10 +1,10 @@
 /** Measures throughput and peak memory as the number of concurrent calls grows. */
 
 import { setTimeout as sleep } from 'node:timers/promises'
+import type { Group } from '../lib/contestants/groups.ts'
+import type { Worker } from '../lib/processes.ts'
+import { MACHINE, withServers } from '../lib/servers.ts'
 import type { LoadResult } from '../worker.ts'
-import type { Group } from './groups.ts'
-import type { Worker } from './processes.ts'
-import { MACHINE, withServers } from './servers.ts'
 
 export const MAX_LOAD = 100_000
 const LIMIT_MS = 60_000

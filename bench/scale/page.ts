@@ -1,9 +1,9 @@
 /** Formats the results of `npm run bench -- scale`, and writes them into the documentation. */
 
 import { writeFileSync } from 'node:fs'
-import { mergeResults, updatePage } from './page.ts'
-import { drawScalePlot } from './scale-plot.ts'
-import { isMeasured, type Point, type ScaleResult, type Series } from './scale.ts'
+import { mergeResults, updatePage } from '../lib/page.ts'
+import { isMeasured, type Point, type ScaleResult, type Series } from './measure.ts'
+import { drawScalePlot } from './plot.ts'
 
 const PLOT = new URL('../../docs/images/scale.svg', import.meta.url)
 /** The published results. They let a later run replace those of a single server. */

@@ -1,8 +1,8 @@
 /** Draws the results of `npm run bench -- scale`: one row for each server, with two panels. */
 
-import { drawLinePlot, getLinearAxis } from './line-plot.ts'
-import { TITLES } from './plot.ts'
-import { isMeasured, type MeasuredPoint, type ScaleResult } from './scale.ts'
+import { drawLinePlot, getLinearAxis } from '../lib/line-plot.ts'
+import { TITLES } from '../lib/plot.ts'
+import { isMeasured, type MeasuredPoint, type ScaleResult } from './measure.ts'
 
 export function drawScalePlot(results: readonly ScaleResult[]): string {
   const loads = results.flatMap(({ holdfast }) => holdfast.points.map(({ load }) => load))

@@ -1,9 +1,9 @@
 /** Raises the load on each library of a server, until the library is saturated. */
 
 import { hostNow } from '../../test/harness/clocks/host-clock.ts'
-import { RIVALS } from '../lib/contention.ts'
+import { RIVALS } from '../contention/measure.ts'
+import { type Group, REDISSON, SYNCGUARD } from '../lib/contestants/groups.ts'
 import { checkExclusion } from '../lib/exclusion.ts'
-import { type Group, REDISSON, SYNCGUARD } from '../lib/groups.ts'
 import { getLatency } from '../lib/latency.ts'
 import { START_DELAY_MS } from '../lib/processes.ts'
 import { bounded } from '../lib/rounds.ts'

@@ -1,7 +1,7 @@
 /** Formats the results of the service benchmark, and writes them into the documentation. */
 
 import { writeFileSync } from 'node:fs'
-import type { Group } from '../lib/groups.ts'
+import type { Group } from '../lib/contestants/groups.ts'
 import {
   CAPACITY_PAGE,
   formatHead,

@@ -1,7 +1,7 @@
 /** The comparison's table, the README and their translations show the published results. */
 
 import { expect, test } from 'vitest'
-import { type ContentionResult, getMedians } from '../../bench/lib/contention-result.ts'
+import { type ContentionResult, getMedians } from '../../bench/contention/results.ts'
 import { formatNumber } from '../../bench/lib/page.ts'
 import type { Row } from '../../bench/recovery/results.ts'
 import { readPage } from '../../tools/docs/pages.ts'

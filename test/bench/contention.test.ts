@@ -1,5 +1,5 @@
 import { expect, test } from 'vitest'
-import { runLoop, summarizeWaits } from '../../bench/lib/loop.ts'
+import { runLoop, summarizeWaits } from '../../bench/contention/workload.ts'
 import { hostNow } from '../harness/clocks/host-clock.ts'
 
 test('a caller that never gets the lock has an open wait', async () => {

@@ -1,6 +1,6 @@
 import { expect, test } from 'vitest'
+import { runLoop } from '../../bench/contention/workload.ts'
 import { checkExclusion } from '../../bench/lib/exclusion.ts'
-import { runLoop } from '../../bench/lib/loop.ts'
 import { hostNow } from '../harness/clocks/host-clock.ts'
 
 test('holders may overlap only if their names differ', () => {

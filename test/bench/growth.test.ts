@@ -20,7 +20,7 @@ import {
 } from '../../bench/growth/results.ts'
 import { planRuns } from '../../bench/growth/scenarios.ts'
 import { offerCalls } from '../../bench/growth/workload.ts'
-import { holdfast } from '../../bench/lib/holdfast.ts'
+import { holdfast } from '../../bench/lib/contestants/holdfast.ts'
 import { mergeResults } from '../../bench/lib/page.ts'
 import { hostNow } from '../harness/clocks/host-clock.ts'
 

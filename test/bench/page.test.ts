@@ -2,8 +2,8 @@
 
 import { readFileSync } from 'node:fs'
 import { expect, test } from 'vitest'
-import { formatContentionTable } from '../../bench/lib/contention-page.ts'
-import type { ContentionResult } from '../../bench/lib/contention-result.ts'
+import { formatContentionTable } from '../../bench/contention/page.ts'
+import type { ContentionResult } from '../../bench/contention/results.ts'
 import { formatCell } from '../../bench/lib/page.ts'
 import { formatServiceSections, formatSustainedLoads } from '../../bench/service/page.ts'
 import { drawRedisPlot, drawServicePlot } from '../../bench/service/plot.ts'

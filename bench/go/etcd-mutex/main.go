@@ -123,7 +123,7 @@ func (w *worker) measureNames(count int, duration time.Duration) float64 {
 	return float64(total) / time.Since(startedAt).Seconds()
 }
 
-// runLoop returns the LoopResult of bench/lib/loop.ts.
+// runLoop returns the LoopResult of bench/contention/workload.ts.
 func (w *worker) runLoop(
 	name string, count int, hold time.Duration, startAt float64, window time.Duration,
 ) map[string][]any {

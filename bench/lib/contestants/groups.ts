@@ -1,6 +1,6 @@
 /** The contestants for each kind of server. The first one in each group is holdfast. */
 
-import type { Open } from '../peers/shared/speed.ts'
+import type { Open } from '../../peers/shared/speed.ts'
 import { FILE, MEMORY } from './local.ts'
 import { REDIS } from './redis.ts'
 import { ETCD, MONGODB, MYSQL, POSTGRES } from './stores.ts'

@@ -3,7 +3,7 @@
 import { randomUUID } from 'node:crypto'
 import type * as Holdfast from 'holdfast'
 import type { AcquireOptions, Lease } from 'holdfast'
-import type { Location, LockerOptions, Open } from '../peers/shared/speed.ts'
+import type { Location, LockerOptions, Open } from '../../peers/shared/speed.ts'
 
 /** holdfast with its default settings: queueing, fencing tokens, leases and renewal. */
 export function holdfast(urlOf: (location: Location) => string): Open {

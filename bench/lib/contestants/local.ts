@@ -1,8 +1,8 @@
 /** In-process and single-host contestants. */
 
-import * as asyncMutex from '../peers/async-mutex.ts'
-import * as properLockfile from '../peers/proper-lockfile.ts'
-import type { Open } from '../peers/shared/speed.ts'
+import * as asyncMutex from '../../peers/async-mutex.ts'
+import * as properLockfile from '../../peers/proper-lockfile.ts'
+import type { Open } from '../../peers/shared/speed.ts'
 import { holdfast } from './holdfast.ts'
 
 export const MEMORY: Readonly<Record<string, Open>> = {

@@ -2,12 +2,12 @@
 
 import { setTimeout as sleep } from 'node:timers/promises'
 import { Redis } from 'ioredis'
-import * as redisSemaphore from '../peers/redis-semaphore.ts'
-import * as redlockUniversal from '../peers/redlock-universal.ts'
-import * as redlock from '../peers/redlock.ts'
-import { type Location, type Open, POLL_INTERVAL_MS, TTL_MS } from '../peers/shared/speed.ts'
-import * as syncguard from '../peers/syncguard.ts'
-import * as verrou from '../peers/verrou.ts'
+import * as redisSemaphore from '../../peers/redis-semaphore.ts'
+import * as redlockUniversal from '../../peers/redlock-universal.ts'
+import * as redlock from '../../peers/redlock.ts'
+import { type Location, type Open, POLL_INTERVAL_MS, TTL_MS } from '../../peers/shared/speed.ts'
+import * as syncguard from '../../peers/syncguard.ts'
+import * as verrou from '../../peers/verrou.ts'
 import { holdfast, hostsOf } from './holdfast.ts'
 
 async function clientOf({ ports: [port] }: Location): Promise<Redis> {

@@ -3,11 +3,11 @@
 import { setTimeout as sleep } from 'node:timers/promises'
 import { type Connection, createConnection, createPool, type ResultSetHeader } from 'mysql2/promise'
 import pg from 'pg'
-import * as etcd3 from '../peers/etcd3.ts'
-import * as mongoLocks from '../peers/mongo-locks.ts'
-import { type Location, type Open, POLL_INTERVAL_MS } from '../peers/shared/speed.ts'
-import * as syncguard from '../peers/syncguard.ts'
-import * as verrou from '../peers/verrou.ts'
+import * as etcd3 from '../../peers/etcd3.ts'
+import * as mongoLocks from '../../peers/mongo-locks.ts'
+import { type Location, type Open, POLL_INTERVAL_MS } from '../../peers/shared/speed.ts'
+import * as syncguard from '../../peers/syncguard.ts'
+import * as verrou from '../../peers/verrou.ts'
 import { holdfast, hostsOf } from './holdfast.ts'
 
 const getPostgresUrl = (location: Location): string =>
