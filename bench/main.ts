@@ -29,9 +29,8 @@
  */
 
 import { parseScriptArgs } from '../test/harness/processes/parse-script-args.ts'
-import { RedisServer } from '../test/harness/servers/redis.ts'
 import { installPackages } from '../tools/packages.mjs'
-import { RIVALS, measureContention } from './contention/measure.ts'
+import { measureContention } from './contention/measure.ts'
 import { formatContentionTable, writeContentionPage } from './contention/page.ts'
 import { runFeatures } from './features/command.ts'
 import { writeFeaturesPage } from './features/page.ts'
@@ -39,29 +38,26 @@ import { runGrowth } from './growth/command.ts'
 import { writeGrowthPage } from './growth/page.ts'
 import { runJobs } from './jobs/command.ts'
 import { writeJobsPage } from './jobs/page.ts'
-import { GO_MUTEX, type Group, GROUPS, REDISSON } from './lib/contestants/groups.ts'
-import { cpuOfServers } from './lib/cpu.ts'
-import { hasGo } from './lib/go.ts'
-import { home } from './lib/home.ts'
-import { getLatency } from './lib/latency.ts'
 import {
-  formatCell,
-  formatHead,
-  formatName,
-  formatRow,
-  replaceRows,
-  updatePage,
-} from './lib/page.ts'
-import { median, type Worker } from './lib/processes.ts'
-import { runRounds, type Schedule } from './lib/rounds.ts'
-import { isAvailable, isInstalled, MACHINE, withServers, type Workers } from './lib/servers.ts'
+  exitOnSignals,
+  refuse,
+  refuseMissingServers,
+  RUN_OPTIONS,
+  select,
+} from './lib/arguments.ts'
+import { printTable } from './lib/compare.ts'
+import { GO_MUTEX, type Group, GROUPS, REDISSON, RIVALS } from './lib/contestants/groups.ts'
+import { hasGo } from './lib/go.ts'
+import { getLatency } from './lib/latency.ts'
+import { replaceRows, updatePage } from './lib/page.ts'
+import { isAvailable, isInstalled, MACHINE } from './lib/servers.ts'
 import { findSyncguardVersion, readPinnedVersions } from './peers/shared/packages.ts'
 import { MAX_LOAD, measureScale } from './scale/measure.ts'
 import { formatScaleTable, writeScalePage } from './scale/page.ts'
 import { measureService } from './service/measure.ts'
 import { formatServiceSections, writeServicePages } from './service/page.ts'
-import { onOneMachine, onRedis, starts } from './start/measure.ts'
-import type { Cost } from './worker.ts'
+import { measureStart } from './start/measure.ts'
+import { COLUMNS, LATENCY_US, measureUncontended } from './uncontended/measure.ts'
 
 if (process.argv[2] === 'recovery') {
   const { runRecovery } = await import('./recovery/command.ts')
@@ -76,9 +72,8 @@ const { values: options, positionals } = parseScriptArgs(import.meta.url, {
   options: {
     rounds: { type: 'string' },
     seconds: { type: 'string', default: '4' },
-    quick: { type: 'boolean', default: false },
     max: { type: 'string', default: String(MAX_LOAD) },
-    write: { type: 'boolean', default: false },
+    ...RUN_OPTIONS,
   },
 })
 const BENCHMARKS = ['service', 'contention', 'uncontended', 'scale', 'start', 'pages']
@@ -96,113 +91,20 @@ if (!(Number(options.seconds) >= 1 && Number(options.seconds) <= 60))
   refuse(`--seconds is '${options.seconds}'; use a number from 1 to 60`)
 if (positionals.includes('service') && !hasGo)
   refuse('the service benchmark adds network latency with a Go program; install Go, on Linux')
-for (const group of select(groups, [])) {
-  if (!isInstalled(group))
-    refuse(`the server for ${group} is missing; see "Test servers" in tools/README.md`)
+for (const group of select(groups, positionals, [])) {
+  refuseMissingServers([group], isInstalled)
   if (positionals.includes('service') && !RIVALS[group])
     refuse(`the service benchmark needs a server; use one of: ${Object.keys(RIVALS).join(', ')}`)
 }
 
 const WINDOW_MS = options.quick ? 400 : 3000
-const TURN = { ms: options.quick ? 50 : 400 }
-/** Each of the two warm-ups before the first round, which let the JIT compiler finish. */
-const WARM = { ms: 4 * TURN.ms }
-const NAMES = 64
-/** The time to add to a round trip of a free lock. Typical for two hosts in one data centre. */
-const LATENCY_US = 500
-
-const COLUMNS = [
-  'one lock at a time, µs',
-  'its CPU time in the process, µs',
-  'in the server, µs',
-  'with 0.5 ms of latency, µs',
-  `${NAMES} names at once, locks/s`,
-]
-
-function refuse(message: string): never {
-  console.error(message)
-  process.exit(64)
-}
+const TURN_MS = options.quick ? 50 : 400
 
 function getRounds(defaultRounds: number): number {
   return options.quick ? 1 : Number(options.rounds ?? defaultRounds)
 }
 
-/** Returns the choices that the command line names, or else the defaults. */
-function select<T extends string>(choices: readonly T[], defaults: readonly T[]): readonly T[] {
-  const named = choices.filter((choice) => positionals.includes(choice))
-  return named.length > 0 ? named : defaults
-}
-
-/**
- * Measures an uncontended lock: latency, client CPU time and server CPU time.
- *
- * @param all - All worker processes, whose CPU time must not count as the server's.
- */
-async function costOf(worker: Worker, all: Workers): Promise<number[]> {
-  const pids = all.map(({ pid }) => pid)
-  const before = cpuOfServers(pids)
-  const { pairs, us, cpuUs } = await worker.call<Cost>('one', TURN)
-  return [us, cpuUs / pairs, (cpuOfServers(pids) - before) / pairs]
-}
-
-function measureUncontended(group: Group): Promise<string[]> {
-  return withServers(group, async ({ start, compact }) => {
-    const names = Object.keys(GROUPS[group])
-      .concat(group === 'etcd' ? [GO_MUTEX] : [])
-      .filter(isAvailable)
-    const hasLatency = hasGo && group !== 'memory' && group !== 'file'
-    const workers = new Map<string, Worker>()
-    const remoteWorkers = new Map<string, Worker>()
-    for (const name of names) {
-      const local = (await start(name, 1))[0]!
-      workers.set(name, local)
-      const remote = hasLatency ? await start(name, 1, LATENCY_US) : []
-      if (remote[0]) remoteWorkers.set(name, remote[0])
-      await Promise.all([
-        local.call('names', { ...WARM, count: NAMES }),
-        ...remote.map((worker) => worker.call('names', { ...WARM, count: 8 })),
-      ])
-      await Promise.all([local, ...remote].map((worker) => worker.call('one', WARM)))
-    }
-    const all = [...workers.values(), ...remoteWorkers.values()]
-    return compare({
-      title: `${group}, uncontended`,
-      names,
-      measures: [
-        (name) => costOf(workers.get(name)!, all),
-        async (name) => [(await remoteWorkers.get(name)?.call<Cost>('one', TURN))?.us ?? NaN],
-        async (name) => [await workers.get(name)!.call<number>('names', { ...TURN, count: NAMES })],
-      ],
-      rounds: getRounds(5),
-      beforeRound: compact,
-    })
-  })
-}
-
-/**
- * Returns one table row of medians for each contestant. Each measure returns the values of some of
- * the columns, with `NaN` for an empty cell.
- */
-async function compare(schedule: Schedule<readonly number[]>): Promise<string[]> {
-  const medians = (await runRounds(schedule)).map((measures) =>
-    measures.flatMap((rounds) =>
-      rounds[0]!.map((_, column) => median(rounds.map((values) => values[column]!))),
-    ),
-  )
-  return schedule.names.map((name, index) => {
-    const cells = medians[index]!.map((value, column) =>
-      formatCell(value, index === 0 ? undefined : medians[0]![column]),
-    )
-    return formatRow([formatName(name, index), ...cells])
-  })
-}
-
-function printTable(columns: readonly string[], rows: readonly string[]): void {
-  console.log([formatHead(columns), ...rows, ''].join('\n'))
-}
-
-for (const signal of ['SIGINT', 'SIGTERM'] as const) process.once(signal, () => process.exit(1))
+exitOnSignals()
 await installPackages('peers')
 const syncguard = findSyncguardVersion()
 const versions = Object.entries({ ...readPinnedVersions(), ...(syncguard && { syncguard }) })
@@ -214,9 +116,9 @@ if (syncguard === undefined)
 if (!hasGo)
   console.log(`Skipping the service, ${GO_MUTEX} and the latency, which need Go on Linux.\n`)
 
-const benchmarks = select(BENCHMARKS, ['service', 'contention', 'uncontended'])
+const benchmarks = select(BENCHMARKS, positionals, ['service', 'contention', 'uncontended'])
 const servers = groups.filter((group) => group !== 'memory' && group !== 'file')
-const selectedGroups = select(groups, [...servers, 'file']).filter(isInstalled)
+const selectedGroups = select(groups, positionals, [...servers, 'file']).filter(isInstalled)
 if (benchmarks.includes('pages')) {
   writeServicePages([])
   writeContentionPage([])
@@ -248,7 +150,7 @@ if (benchmarks.includes('uncontended')) {
   if (hasGo)
     console.log(`The latency adds ${(await getLatency(LATENCY_US)).addedUs} µs to a round trip.\n`)
   for (const group of selectedGroups) {
-    const rows = await measureUncontended(group)
+    const rows = await measureUncontended(group, { rounds: getRounds(5), turnMs: TURN_MS })
     printTable(COLUMNS, rows)
     if (options.write && group !== 'memory')
       updatePage('uncontended --write', (table) => replaceRows(table, rows))
@@ -256,18 +158,10 @@ if (benchmarks.includes('uncontended')) {
 }
 if (benchmarks.includes('scale')) {
   const results = await measureScale(
-    select(groups, servers).filter(isInstalled),
+    select(groups, positionals, servers).filter(isInstalled),
     Number(options.max),
   )
   console.log(formatScaleTable(results))
   if (options.write) writeScalePage(results)
 }
-if (benchmarks.includes('start')) {
-  const server = await RedisServer.start()
-  for (const { columns, names, measures } of [
-    await starts(home, onOneMachine()),
-    await starts(home, onRedis(server.port), 'ioredis'),
-  ])
-    printTable(columns, await compare({ title: 'start', names, measures, rounds: getRounds(15) }))
-  await server.end()
-}
+if (benchmarks.includes('start')) await measureStart(getRounds(15))

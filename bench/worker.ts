@@ -1,10 +1,11 @@
-/** A benchmark worker: `worker.ts <group> <contestant> <location>`. main.ts sends it jobs. */
+/** A contestant's process: `worker.ts <group> <contestant> <location>`. It serves jobs. */
 
 import { setImmediate as nextLoopIteration, setTimeout as sleep } from 'node:timers/promises'
 import { type Loop, runLoop } from './contention/workload.ts'
 import { Fleet, type Shape } from './growth/workload.ts'
 import { type Group, GROUPS } from './lib/contestants/groups.ts'
-import { median, serveJobs } from './lib/processes.ts'
+import { serveJobs } from './lib/processes.ts'
+import { median } from './lib/statistics.ts'
 import type { Locker, Open, Location } from './peers/shared/speed.ts'
 import { serveArrivals, type ServiceJob } from './service/workload.ts'
 

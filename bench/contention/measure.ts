@@ -1,7 +1,7 @@
 /** Measures the rate and the waits of callers that loop on one lock. */
 
 import { hostNow } from '../../test/harness/clocks/host-clock.ts'
-import { GO_MUTEX, type Group, REDISSON, SYNCGUARD } from '../lib/contestants/groups.ts'
+import { type Group, REDISSON, RIVALS } from '../lib/contestants/groups.ts'
 import { checkExclusion } from '../lib/exclusion.ts'
 import { START_DELAY_MS } from '../lib/processes.ts'
 import { bounded, runRounds } from '../lib/rounds.ts'
@@ -16,15 +16,6 @@ const HOLDS_MS = [0, 5, 20]
 const WARM_UPS = 12
 /** The same for all locks of a server that has Redisson. Three JVMs compile for a minute. */
 const WARM_UPS_BESIDE_JVM = 24
-
-/** The locks that holdfast is compared with. Each one adds a minute or two to a run. */
-export const RIVALS: Partial<Record<Group, readonly string[]>> = {
-  redis: ['redis-semaphore', 'redlock 5', SYNCGUARD, REDISSON],
-  etcd: ['etcd3', GO_MUTEX],
-  postgres: ['`pg_advisory_lock`', SYNCGUARD],
-  mysql: ['`GET_LOCK`'],
-  mongodb: ['mongo-locks'],
-}
 
 export function measureContention(
   group: Group,

@@ -1,7 +1,7 @@
 /** The results of the contention benchmark, as bench/results/contention.json stores them. */
 
 import type { Group } from '../lib/contestants/groups.ts'
-import { median } from '../lib/processes.ts'
+import { median } from '../lib/statistics.ts'
 import type { Sample } from './workload.ts'
 
 export interface Hold {

@@ -3,6 +3,7 @@
 import { setTimeout as sleep } from 'node:timers/promises'
 import { hostNow } from '../../test/harness/clocks/host-clock.ts'
 import type { CriticalSection } from '../lib/exclusion.ts'
+import { getPercentile, round } from '../lib/statistics.ts'
 import type { Locker } from '../peers/shared/speed.ts'
 
 /**
@@ -82,13 +83,4 @@ export function summarizeWaits(processes: readonly Waits[], windowMs: number): S
     p99Ms: getPercentile(sorted, 99),
     longestMs: getPercentile(sorted, 100),
   }
-}
-
-/** Returns a percentile of ascending values, by the nearest rank. */
-export function getPercentile(sorted: readonly number[], percent: number): number {
-  return round(sorted[Math.ceil((sorted.length * percent) / 100) - 1]!)
-}
-
-function round(value: number): number {
-  return Number(value.toPrecision(4))
 }

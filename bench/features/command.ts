@@ -19,7 +19,14 @@ import { type FeatureName, FEATURES, listFeatures } from '../../test/harness/cos
 import { METERED_SERVERS, SERVER_KINDS, type ServerKind } from '../../test/harness/costs/servers.ts'
 import { parseScriptArgs } from '../../test/harness/processes/parse-script-args.ts'
 import { installPackages } from '../../tools/packages.mjs'
-import { refuse, select } from '../lib/arguments.ts'
+import {
+  exitOnSignals,
+  refuse,
+  refuseMissingServers,
+  refuseUnknown,
+  RUN_OPTIONS,
+  select,
+} from '../lib/arguments.ts'
 import { home } from '../lib/home.ts'
 import { MACHINE } from '../lib/servers.ts'
 import { buildRelease } from './build-release.ts'
@@ -33,28 +40,20 @@ export async function runFeatures(args: string[]): Promise<number> {
   const { values: options, positionals } = parseScriptArgs(import.meta.url, {
     args,
     allowPositionals: true,
-    options: {
-      quick: { type: 'boolean', default: false },
-      write: { type: 'boolean', default: false },
-    },
+    options: RUN_OPTIONS,
   })
   const allFeatures = Object.keys(FEATURES) as FeatureName[]
-  const known: readonly string[] = [...SERVER_KINDS, ...allFeatures]
-  const unknown = positionals.find((arg) => !known.includes(arg))
+  refuseUnknown('server or feature', [...SERVER_KINDS, ...allFeatures], positionals)
   const features = select(allFeatures, positionals)
   const getFeatures = (group: ServerKind) =>
     listFeatures(group).filter((name) => features.includes(name))
   const groups = select(SERVER_KINDS, positionals).filter((each) => getFeatures(each).length > 0)
-  const missing = groups.find((group) => METERED_SERVERS[group].isMissing)
-  if (unknown !== undefined)
-    return refuse(`unknown server or feature ${unknown}; expected one of: ${known.join(', ')}`)
-  if (groups.length === 0) return refuse('these features run on other servers; name no server')
-  if (options.write && options.quick) return refuse('--write needs all sizes; leave out --quick')
-  if (process.platform !== 'linux') return refuse('the benchmark of features runs only on Linux')
-  if (missing)
-    return refuse(`the server for ${missing} is missing; see "Test servers" in tools/README.md`)
+  if (groups.length === 0) refuse('these features run on other servers; name no server')
+  if (options.write && options.quick) refuse('--write needs all sizes; leave out --quick')
+  if (process.platform !== 'linux') refuse('the benchmark of features runs only on Linux')
+  refuseMissingServers(groups, (group) => !METERED_SERVERS[group].isMissing)
 
-  for (const signal of ['SIGINT', 'SIGTERM'] as const) process.once(signal, () => process.exit(1))
+  exitOnSignals()
   await installPackages('peers')
   const release = buildRelease(join(home, 'release'))
   let exitCode = 0

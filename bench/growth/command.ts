@@ -20,7 +20,14 @@
 import { join } from 'node:path'
 import { parseScriptArgs } from '../../test/harness/processes/parse-script-args.ts'
 import { installPackages } from '../../tools/packages.mjs'
-import { refuse, select } from '../lib/arguments.ts'
+import {
+  exitOnSignals,
+  refuse,
+  refuseMissingServers,
+  refuseUnknown,
+  RUN_OPTIONS,
+  select,
+} from '../lib/arguments.ts'
 import { hasGo } from '../lib/go.ts'
 import { home } from '../lib/home.ts'
 import { checkOutRelease } from '../lib/release.ts'
@@ -39,32 +46,23 @@ export async function runGrowth(args: string[]): Promise<number> {
   const { values: options, positionals } = parseScriptArgs(import.meta.url, {
     args,
     allowPositionals: true,
-    options: {
-      quick: { type: 'boolean', default: false },
-      write: { type: 'boolean', default: false },
-      simulated: { type: 'boolean', default: false },
-    },
+    options: { ...RUN_OPTIONS, simulated: { type: 'boolean', default: false } },
   })
   if (options.simulated) {
     console.log(await formatSimulatedGoodput())
     return 0
   }
-  const known: readonly string[] = [...PARTS, ...SERVERS]
-  const unknown = positionals.find((arg) => !known.includes(arg))
+  refuseUnknown('part or server', [...PARTS, ...SERVERS], positionals)
   const parts = select(PARTS, positionals)
   const groups = select(SERVERS, positionals)
-  const missing = groups.find((group) => !isInstalled(group))
-  if (unknown !== undefined)
-    return refuse(`unknown part or server ${unknown}; expected one of: ${known.join(', ')}`)
   if (options.quick && options.write)
-    return refuse('the results of --quick mean nothing; leave out --quick or --write')
-  if (process.platform !== 'linux') return refuse('the growth benchmark runs only on Linux')
-  if (missing)
-    return refuse(`the server for ${missing} is missing; see "Test servers" in tools/README.md`)
+    refuse('the results of --quick mean nothing; leave out --quick or --write')
+  if (process.platform !== 'linux') refuse('the growth benchmark runs only on Linux')
+  refuseMissingServers(groups, isInstalled)
   if (parts.includes('goodput') && !hasGo)
-    return refuse('goodput adds network latency with a Go program; install Go')
+    refuse('goodput adds network latency with a Go program; install Go')
 
-  for (const signal of ['SIGINT', 'SIGTERM'] as const) process.once(signal, () => process.exit(1))
+  exitOnSignals()
   await installPackages('peers')
   const releaseFolder = join(home, 'release')
   if (parts.includes('goodput')) checkOutRelease(releaseFolder)

@@ -1,7 +1,7 @@
 /** The results of the growth benchmark, as bench/results/growth.json stores them. */
 
 import type { Group } from '../lib/contestants/groups.ts'
-import { median } from '../lib/processes.ts'
+import { median } from '../lib/statistics.ts'
 import type { CostPart } from './dimensions.ts'
 import type { Scenario } from './scenarios.ts'
 import type { OfferOutcomes, ServedCall } from './workload.ts'

@@ -19,7 +19,14 @@
 import { join } from 'node:path'
 import { parseScriptArgs } from '../../test/harness/processes/parse-script-args.ts'
 import { installPackages } from '../../tools/packages.mjs'
-import { refuse, select } from '../lib/arguments.ts'
+import {
+  exitOnSignals,
+  refuse,
+  refuseMissingServers,
+  refuseUnknown,
+  RUN_OPTIONS,
+  select,
+} from '../lib/arguments.ts'
 import { home } from '../lib/home.ts'
 import { checkOutRelease } from '../lib/release.ts'
 import { MACHINE, isInstalled } from '../lib/servers.ts'
@@ -36,34 +43,25 @@ export async function runJobs(args: string[]): Promise<number> {
   const { values: options, positionals } = parseScriptArgs(import.meta.url, {
     args,
     allowPositionals: true,
-    options: {
-      jobs: { type: 'string' },
-      quick: { type: 'boolean', default: false },
-      write: { type: 'boolean', default: false },
-    },
+    options: { jobs: { type: 'string' }, ...RUN_OPTIONS },
   })
   const allServers = Object.keys(SCHEDULERS) as Server[]
   const allSchedulers = [...new Set(Object.values(SCHEDULERS).flat())]
-  const known: readonly string[] = [...allServers, ...allSchedulers]
-  const unknown = positionals.find((arg) => !known.includes(arg))
+  refuseUnknown('server or scheduler', [...allServers, ...allSchedulers], positionals)
   const schedulers = select(allSchedulers, positionals)
   const getSchedulers = (server: Server) =>
     SCHEDULERS[server].filter((scheduler) => schedulers.includes(scheduler))
   const servers = select(allServers, positionals).filter((each) => getSchedulers(each).length > 0)
-  const missing = servers.find((server) => !isInstalled(server))
   const isPartial = schedulers.length < allSchedulers.length
-  if (unknown !== undefined)
-    return refuse(`unknown server or scheduler ${unknown}; expected one of: ${known.join(', ')}`)
-  if (servers.length === 0) return refuse('bullmq runs only on redis, and pg-boss on postgres')
+  if (servers.length === 0) refuse('bullmq runs only on redis, and pg-boss on postgres')
   if (!/^[1-9]\d*$/.test(options.jobs ?? '1'))
-    return refuse(`--jobs is '${options.jobs}'; use a whole number of at least 1`)
+    refuse(`--jobs is '${options.jobs}'; use a whole number of at least 1`)
   if (options.write && (options.quick || options.jobs !== undefined || isPartial))
-    return refuse('--write needs a full run; leave out --quick, --jobs and the schedulers')
-  if (process.platform !== 'linux') return refuse('the jobs benchmark runs only on Linux')
-  if (missing)
-    return refuse(`the server for ${missing} is missing; see "Test servers" in tools/README.md`)
+    refuse('--write needs a full run; leave out --quick, --jobs and the schedulers')
+  if (process.platform !== 'linux') refuse('the jobs benchmark runs only on Linux')
+  refuseMissingServers(servers, isInstalled)
 
-  for (const signal of ['SIGINT', 'SIGTERM'] as const) process.once(signal, () => process.exit(1))
+  exitOnSignals()
   await installPackages('peers')
   const releaseFolder = join(home, 'release')
   if (schedulers.includes('release')) checkOutRelease(releaseFolder)

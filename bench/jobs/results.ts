@@ -1,6 +1,6 @@
 /** The results of the jobs benchmark, as bench/results/jobs.json stores them. */
 
-import { getPercentile } from '../contention/workload.ts'
+import { getPercentile } from '../lib/statistics.ts'
 import type { Scheduler, Server } from './schedulers.ts'
 
 /** One call of a job's function. Times are Unix milliseconds. */

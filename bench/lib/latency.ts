@@ -4,7 +4,7 @@ import { spawn } from 'node:child_process'
 import { once } from 'node:events'
 import { connect } from 'node:net'
 import { buildGoProgram } from './go.ts'
-import { median } from './processes.ts'
+import { median } from './statistics.ts'
 
 const CALIBRATION_STEPS = 3
 const PINGS = 500

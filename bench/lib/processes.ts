@@ -10,11 +10,6 @@ const CLOSE_TIMEOUT_MS = 10_000
 /** The time for a job to reach the workers, which then start it together. */
 export const START_DELAY_MS = 50
 
-export function median(samples: readonly number[]): number {
-  const sorted = samples.filter((each) => !Number.isNaN(each)).sort((a, b) => a - b)
-  return sorted[Math.floor(sorted.length / 2)] ?? Number.NaN
-}
-
 export class Worker extends WorkerProcess {
   static async start(program: string, args: readonly string[]): Promise<Worker> {
     const worker = new Worker({ name: 'the worker', argv: [program, ...args] }, () => {})

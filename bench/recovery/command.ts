@@ -28,6 +28,7 @@ import { existsSync, readFileSync, writeFileSync } from 'node:fs'
 import { availableParallelism } from 'node:os'
 import { parseScriptArgs } from '../../test/harness/processes/parse-script-args.ts'
 import { installPackages } from '../../tools/packages.mjs'
+import { exitOnSignals, refuse } from '../lib/arguments.ts'
 import { updatePage } from '../lib/page.ts'
 import { findSyncguardVersion, readPinnedVersions } from '../peers/shared/packages.ts'
 import { LIBRARIES, type Library, type Peer } from './libraries.ts'
@@ -75,7 +76,7 @@ export async function runRecovery(args: string[]): Promise<number> {
       console.log(`${backend}: ${Object.keys(BACKENDS[backend]!.events).join(', ')}`)
     return 0
   }
-  for (const signal of ['SIGINT', 'SIGTERM'] as const) process.once(signal, () => process.exit(1))
+  exitOnSignals()
   const failed: string[] = []
   // An error of one event's proxy or probe must not end the other measurements.
   process.on('uncaughtException', (error) => {
@@ -160,7 +161,7 @@ function parseOptions(args: string[]) {
     },
   })
   if (values.write && values['no-peers'])
-    exitWithUsage('--write publishes the results of the peers too; remove --no-peers')
+    refuse('--write publishes the results of the peers too; remove --no-peers')
   const backends = select('backend', positionals, Object.keys(BACKENDS))
   const candidates = CELLS.filter(({ backend }) => backends.includes(backend))
   const events = select('event', values.event, [...new Set(candidates.map(({ event }) => event))])
@@ -180,19 +181,13 @@ function select(what: string, lists: readonly string[], known: string[]): string
   const names = lists.flatMap((list) => list.split(','))
   const unknown = names.find((name) => !known.includes(name))
   if (unknown !== undefined)
-    exitWithUsage(`unknown ${what} '${unknown}'; expected one of: ${known.join(', ')}`)
+    refuse(`unknown ${what} '${unknown}'; expected one of: ${known.join(', ')}`)
   return names.length > 0 ? names : known
 }
 
 function parseCount(option: string, value: string): number {
-  if (!/^[1-9]\d*$/.test(value))
-    exitWithUsage(`${option} is '${value}'; use an integer of at least 1`)
+  if (!/^[1-9]\d*$/.test(value)) refuse(`${option} is '${value}'; use an integer of at least 1`)
   return Number(value)
-}
-
-function exitWithUsage(message: string): never {
-  console.error(message)
-  process.exit(64)
 }
 
 /**

@@ -1,7 +1,7 @@
 /** Computes, merges and formats the results of the recovery benchmark. */
 
 import { formatHead, formatRow } from '../lib/page.ts'
-import { median } from '../lib/processes.ts'
+import { median } from '../lib/statistics.ts'
 
 /** A stall is bold if it exceeds the server's outage plus a dead holder's TTL by more than this. */
 const TARGET_MS = 2000

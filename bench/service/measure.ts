@@ -1,8 +1,7 @@
 /** Raises the load on each library of a server, until the library is saturated. */
 
 import { hostNow } from '../../test/harness/clocks/host-clock.ts'
-import { RIVALS } from '../contention/measure.ts'
-import { type Group, REDISSON, SYNCGUARD } from '../lib/contestants/groups.ts'
+import { type Group, REDISSON, RIVALS, SYNCGUARD } from '../lib/contestants/groups.ts'
 import { checkExclusion } from '../lib/exclusion.ts'
 import { getLatency } from '../lib/latency.ts'
 import { START_DELAY_MS } from '../lib/processes.ts'

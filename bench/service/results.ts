@@ -1,7 +1,7 @@
 /** The results of the service benchmark, as bench/results/service.json stores them. */
 
-import { getPercentile } from '../contention/workload.ts'
 import type { Group } from '../lib/contestants/groups.ts'
+import { getPercentile } from '../lib/statistics.ts'
 import type { Calls, Workload } from './workload.ts'
 
 /** A lock sustains a load if its p99 is at most this. In 4 s, an overload of 7% exceeds it. */

@@ -7,6 +7,9 @@ import { mkdtempSync, statSync, writeFileSync } from 'node:fs'
 import { join, resolve } from 'node:path'
 import { promisify } from 'node:util'
 import { build } from 'rolldown'
+import { RedisServer } from '../../test/harness/servers/redis.ts'
+import { compare, printTable } from '../lib/compare.ts'
+import { home } from '../lib/home.ts'
 import { peers } from '../peers/shared/packages.ts'
 
 const run = promisify(execFile)
@@ -23,7 +26,7 @@ const createFileBackend = (
 ): string => `const locks = ${required(resolve(entry))}.connect('file:' + process.argv[2])
     locks.acquire('a').then((lease) => { ${PRINTS}; return lease.release() })`
 
-export const onOneMachine = (): Programs => ({
+const onOneMachine = (): Programs => ({
   'holdfast/file': createFileBackend('dist/entry-points/file.js'),
   holdfast: createFileBackend('dist/index.js'),
   'proper-lockfile': `${required(peers.resolve('proper-lockfile'))}
@@ -31,7 +34,7 @@ export const onOneMachine = (): Programs => ({
   'Node alone': PRINTS,
 })
 
-export const onRedis = (port: number): Programs => ({
+const onRedis = (port: number): Programs => ({
   'holdfast/redis': `const locks = ${required(resolve('dist/entry-points/redis.js'))}.connect('redis://127.0.0.1:${port}')
     locks.acquire('a').then((lease) => { ${PRINTS}; return lease.release() }).then(() => process.exit())`,
   'redis-semaphore': `const { Redis } = ${required(resolve('node_modules/ioredis'))}
@@ -39,9 +42,19 @@ export const onRedis = (port: number): Programs => ({
     mutex.acquire().then(() => { ${PRINTS}; return mutex.release() }).then(() => process.exit())`,
 })
 
+/** Prints one table for the locks of one machine, and one for those on Redis. */
+export async function measureStart(rounds: number): Promise<void> {
+  const server = await RedisServer.start()
+  for (const { columns, names, measures } of [
+    await preparePrograms(onOneMachine()),
+    await preparePrograms(onRedis(server.port), 'ioredis'),
+  ])
+    printTable(columns, await compare({ title: 'start', names, measures, rounds }))
+  await server.end()
+}
+
 /** @param client - The driver to bundle. Other drivers stay external, as if not installed. */
-export async function starts(
-  home: string,
+async function preparePrograms(
   programs: Programs,
   client?: string,
 ): Promise<{

@@ -23,3 +23,12 @@ export const GO_MUTEX = "Go's `concurrency.Mutex`"
 export const REDISSON = "Redisson's fair lock"
 /** The contestant that is not in the lock file of tools/deps/peers, and may be missing. */
 export const SYNCGUARD = 'syncguard'
+
+/** The locks that `contention` and `service` compare holdfast with. Each adds a minute or two. */
+export const RIVALS: Partial<Record<Group, readonly string[]>> = {
+  redis: ['redis-semaphore', 'redlock 5', SYNCGUARD, REDISSON],
+  etcd: ['etcd3', GO_MUTEX],
+  postgres: ['`pg_advisory_lock`', SYNCGUARD],
+  mysql: ['`GET_LOCK`'],
+  mongodb: ['mongo-locks'],
+}
