@@ -11,6 +11,7 @@ import {
 } from '../lib/page.ts'
 import { TITLES } from '../lib/plot.ts'
 import { type ContentionResult, getMedians } from './results.ts'
+import { formatSummaries } from './summary.ts'
 
 /** The published results. They let a later run replace those of a single server. */
 const RESULTS = new URL('../results/contention.json', import.meta.url)
@@ -35,7 +36,7 @@ export function formatContentionTable(results: readonly ContentionResult[]): str
   return [formatHead(columns), ...rows].join('\n')
 }
 
-/** Replaces the published results of the measured servers, and regenerates the table. */
+/** Replaces the published results of the measured servers, and regenerates the pages. */
 export function writeContentionPage(measured: readonly ContentionResult[]): void {
   const results = mergeResults(RESULTS, measured)
   const byMethod = Map.groupBy(
@@ -48,4 +49,6 @@ export function writeContentionPage(measured: readonly ContentionResult[]): void
   )
   const generated = [formatContentionTable(results), methods.join('\n')]
   updatePage('contention --write', () => generated.join('\n\n'))
+  for (const [path, summary] of Object.entries(formatSummaries(results)))
+    updatePage('contention --write', () => summary, path)
 }

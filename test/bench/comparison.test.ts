@@ -1,8 +1,8 @@
-/** The comparison's table, the README and their translations show the published results. */
+/** The comparison's table and its translation show the published results. */
 
 import { expect, test } from 'vitest'
-import { type ContentionResult, getMedians } from '../../bench/contention/results.ts'
-import { formatNumber } from '../../bench/lib/page.ts'
+import type { ContentionResult } from '../../bench/contention/results.ts'
+import { formatFigures } from '../../bench/contention/summary.ts'
 import type { Row } from '../../bench/recovery/results.ts'
 import { readPage } from '../../tools/docs/pages.ts'
 
@@ -26,17 +26,8 @@ const LOCKS = [
 ]
 
 function formatSpeed(server: string, lock: string): string[] {
-  const { holds, windowMs } = contention.find(({ group }) => group === server)!
-  const getFigures = (holdMs: number) => {
-    const { libraries } = holds.find((hold) => hold.holdMs === holdMs)!
-    return getMedians(libraries.find(({ name }) => name === lock)!.rounds)
-  }
-  const formatWait = (waitMs: number): string => {
-    const text = waitMs < 10 ? waitMs.toFixed(1) : formatNumber(Math.round(waitMs))
-    return text === formatNumber(windowMs) ? `${text}+ ms` : `${text} ms`
-  }
-  const { p50Ms, longestMs } = getFigures(5)
-  return [formatNumber(Math.round(getFigures(0).rate)), formatWait(p50Ms), formatWait(longestMs)]
+  const { rate, medianWait, longestWait } = formatFigures(contention, server, lock)
+  return [rate, medianWait, longestWait]
 }
 
 function formatStall(server: string, event: string, lock: string | undefined): string {
@@ -66,25 +57,3 @@ test.each(['docs/comparison.md', 'docs/zh/comparison.md'])(
     )
   },
 )
-
-test.each(['README.md', 'docs/zh/README.md'])('%s quotes the published figures', (page) => {
-  const [rate, medianWait, longestWait] = formatSpeed('redis', 'redis:')
-  const [peerRate, peerMedianWait, peerLongestWait] = formatSpeed('redis', 'redis-semaphore')
-  const [postgresRate] = formatSpeed('postgres', 'postgres:')
-  const [advisoryRate] = formatSpeed('postgres', '`pg_advisory_lock`')
-  const paragraph = readPage(page)
-    .split('\n\n')
-    .find((text) => text.startsWith('**holdfast'))!
-    // The duration of the work is a setting, not a result.
-    .replace(/\b5 (?:ms|毫秒)/, '')
-  expect(paragraph.match(/\d+(?:[,.]\d+)?(?: ms)?/g)).toEqual([
-    rate,
-    peerRate,
-    postgresRate,
-    advisoryRate,
-    medianWait,
-    peerMedianWait,
-    longestWait,
-    peerLongestWait,
-  ])
-})

@@ -1,9 +1,10 @@
-/** The published bench/speed.md. */
+/** The published bench/speed.md, and what other pages show of its results. */
 
 import { readFileSync } from 'node:fs'
 import { expect, test } from 'vitest'
 import { formatContentionTable } from '../../bench/contention/page.ts'
 import type { ContentionResult } from '../../bench/contention/results.ts'
+import { formatSummaries } from '../../bench/contention/summary.ts'
 import { formatCell } from '../../bench/lib/page.ts'
 import { formatServiceSections, formatSustainedLoads } from '../../bench/service/page.ts'
 import { drawRedisPlot, drawServicePlot } from '../../bench/service/plot.ts'
@@ -54,6 +55,13 @@ test('the tables and the plots show the published results', () => {
       drawServicePlot(service, workload),
     )
 })
+
+test.each(Object.entries(formatSummaries(results)))(
+  '%s has the summary of the published results; npm run bench -- pages writes it',
+  (path, summary) => {
+    expect(readFileSync(path, 'utf8')).toContain(summary)
+  },
+)
 
 test('each published result of the contention benchmark has at least three rounds', () => {
   const libraries = results.flatMap(({ holds }) => holds.flatMap((hold) => hold.libraries))
