@@ -17,7 +17,8 @@ export function mergeResults<T extends { readonly group: Group }>(
     const versions = [...published, ...measured].filter(({ group }) => group === name)
     return versions.length > 0 ? [Object.assign({}, ...versions) as T] : []
   })
-  writeFileSync(file, `${JSON.stringify(results, undefined, 2)}\n`)
+  // A needless write would undo the formatter's layout.
+  if (measured.length > 0) writeFileSync(file, `${JSON.stringify(results, undefined, 2)}\n`)
   return results
 }
 
