@@ -26,10 +26,10 @@ import { ClosedError, HoldfastError, LeaseLostError } from '../errors/errors.ts'
 import { replaceTask } from '../primitives/background-task.ts'
 import {
   abortRemainingWork,
-  type LockClientDependencies,
   runAndRelease,
   warnOfLossAfterCommit,
-} from '../primitives/lockable.ts'
+} from '../primitives/critical-section.ts'
+import type { LockClientDependencies } from '../primitives/lockable.ts'
 import { checkArguments } from '../validation/check-arguments.ts'
 import { parseDuration } from '../validation/duration.ts'
 import { checkNotGenerator, finishWork } from '../validation/unfinished-work.ts'

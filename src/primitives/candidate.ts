@@ -17,8 +17,8 @@ import { formatError, getStackFrames } from '../errors/format-error.ts'
 import { onAbort } from '../util/abort.ts'
 import { checkNotLazy, finishWork } from '../validation/unfinished-work.ts'
 import { type BackgroundTask, replaceTask } from './background-task.ts'
+import { isCausedByAbort } from './critical-section.ts'
 import type { Leader } from './leader.ts'
-import { isCausedByAbort } from './lockable.ts'
 
 /**
  * Options for `election.campaign()`. A callback may be async. An error that the abort of
