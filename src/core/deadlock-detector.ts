@@ -10,7 +10,7 @@ import { realRuntime } from '../runtime/runtime.ts'
 import type { ClientServices } from './client-services.ts'
 import { FAIL_FAST } from './dispatch/retrier.ts'
 import { inspectQueue } from './inspect.ts'
-import type { LeaseHandle } from './lease/lease.ts'
+import type { LeaseHandle } from './lease/lease-handle.ts'
 import { getEnclosingLocks } from './lock-context.ts'
 import { QUEUE_KINDS, type ResolvedOptions } from './request/options.ts'
 import {

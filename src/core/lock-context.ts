@@ -7,7 +7,7 @@
 
 import { AsyncLocalStorage } from 'node:async_hooks'
 import type { ClientServices } from './client-services.ts'
-import type { InternalLease } from './lease/lease.ts'
+import type { InternalLease } from './lease/lease-handle.ts'
 
 /**
  * One enclosing critical section. Other copies and versions of this package read these objects, so

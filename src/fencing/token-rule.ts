@@ -12,7 +12,8 @@
  * `redis.ts` and `sql.ts` implement the rule in Lua and SQL. One test suite covers all guards.
  */
 
-import type { InternalLease, MultiLease } from '../core/lease/lease.ts'
+import type { InternalLease } from '../core/lease/lease-handle.ts'
+import type { MultiLease } from '../core/lease/lease.ts'
 import type { Mode } from '../core/request/options.ts'
 import { ArgumentRangeError, ArgumentTypeError } from '../errors/errors.ts'
 import { compareByName } from '../util/compare-by-name.ts'

@@ -2,7 +2,7 @@
 
 import type { ClientServices } from '../core/client-services.ts'
 import { FAIL_FAST } from '../core/dispatch/retrier.ts'
-import type { LeaseHandle } from '../core/lease/lease.ts'
+import type { LeaseHandle } from '../core/lease/lease-handle.ts'
 import { getBackoffMs, isPermanentError, isServerError, withJitter } from '../errors/backoff.ts'
 import { getErrorMessage } from '../errors/error-info.ts'
 import { HoldfastError, LeaseLostError } from '../errors/errors.ts'

@@ -19,7 +19,7 @@
 import type { ClientServices } from '../core/client-services.ts'
 import { isHeldByEnclosingCode } from '../core/deadlock-detector.ts'
 import { FAIL_FAST, type RetryLimit } from '../core/dispatch/retrier.ts'
-import type { LeaseHandle } from '../core/lease/lease.ts'
+import type { LeaseHandle } from '../core/lease/lease-handle.ts'
 import {
   EXCLUSIVE_LOCK_TYPE,
   type ResolvedOptions,

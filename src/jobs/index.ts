@@ -19,7 +19,7 @@
  */
 
 import type { ClientServices } from '../core/client-services.ts'
-import type { InternalLease } from '../core/lease/lease.ts'
+import type { InternalLease } from '../core/lease/lease-handle.ts'
 import { getEnclosingLocksOfClient } from '../core/lock-context.ts'
 import { formatQueueName } from '../core/request/options.ts'
 import { ClosedError, HoldfastError, LeaseLostError } from '../errors/errors.ts'

@@ -2,7 +2,7 @@
 
 import type { ClientServices } from '../core/client-services.ts'
 import { channels, type JobEvent } from '../core/lease/events.ts'
-import type { LeaseHandle } from '../core/lease/lease.ts'
+import type { LeaseHandle } from '../core/lease/lease-handle.ts'
 import { WarningLimiter } from '../log/warning-limiter.ts'
 import { formatElapsed } from '../util/format.ts'
 import type { Calendar, Period } from './cron.ts'

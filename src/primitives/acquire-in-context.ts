@@ -7,7 +7,7 @@
 import type { ClientServices } from '../core/client-services.ts'
 import { describeSelfDeadlock } from '../core/deadlock-detector.ts'
 import { acquireTracingChannel } from '../core/lease/events.ts'
-import type { LeaseHandle, InternalLease } from '../core/lease/lease.ts'
+import type { InternalLease, LeaseHandle } from '../core/lease/lease-handle.ts'
 import { getEnclosingLocks, type LockFrame } from '../core/lock-context.ts'
 import { traceChannel } from '../core/request/lock-trace.ts'
 import type { ResolvedOptions } from '../core/request/options.ts'

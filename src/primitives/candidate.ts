@@ -8,7 +8,8 @@ import {
   campaignStatusChannel,
   leaderFailureChannel,
 } from '../core/lease/events.ts'
-import type { Lease, LeaseHandle } from '../core/lease/lease.ts'
+import type { LeaseHandle } from '../core/lease/lease-handle.ts'
+import type { Lease } from '../core/lease/lease.ts'
 import { runInLockContext } from '../core/lock-context.ts'
 import type { LeaseOptions } from '../core/request/options.ts'
 import { getErrorCode } from '../errors/error-info.ts'

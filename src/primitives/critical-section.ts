@@ -1,7 +1,7 @@
 /** Runs a function under a held lease, releases the lease, and decides how the call ends. */
 
 import type { ClientServices } from '../core/client-services.ts'
-import type { InternalLease } from '../core/lease/lease.ts'
+import type { InternalLease } from '../core/lease/lease-handle.ts'
 import { runInLockContext } from '../core/lock-context.ts'
 import { getErrorCode } from '../errors/error-info.ts'
 import { HoldfastError, LeaseLostError } from '../errors/errors.ts'

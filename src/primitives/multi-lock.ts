@@ -5,8 +5,8 @@ import {
   BaseLeaseHandle,
   type InternalLease,
   type LeaseHandle,
-  type MultiLease,
-} from '../core/lease/lease.ts'
+} from '../core/lease/lease-handle.ts'
+import type { MultiLease } from '../core/lease/lease.ts'
 import { CallDeadline } from '../core/request/call-deadline.ts'
 import { type LockTrace, traceChannel } from '../core/request/lock-trace.ts'
 import {

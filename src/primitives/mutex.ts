@@ -1,6 +1,6 @@
 /** Mutexes and read-write locks. */
 
-import type { LeaseHandle } from '../core/lease/lease.ts'
+import type { LeaseHandle } from '../core/lease/lease-handle.ts'
 import {
   type AcquireOptions,
   EXCLUSIVE_LOCK_TYPE,

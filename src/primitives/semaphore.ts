@@ -1,6 +1,6 @@
 /** Counting semaphores: each holder takes one or more of a limited number of permits. */
 
-import type { LeaseHandle } from '../core/lease/lease.ts'
+import type { LeaseHandle } from '../core/lease/lease-handle.ts'
 import {
   ACQUIRE_OPTION_NAMES,
   type AcquireOptions,

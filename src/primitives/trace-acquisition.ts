@@ -1,6 +1,6 @@
 /** Reports one call, on one or several names, to a tracer. Only runs if a tracer has subscribed. */
 
-import type { InternalLease } from '../core/lease/lease.ts'
+import type { InternalLease } from '../core/lease/lease-handle.ts'
 import { type LockTrace, traceChannel, type TracedCall } from '../core/request/lock-trace.ts'
 import type { ResolvedOptions } from '../core/request/options.ts'
 import { classifyFailure } from '../core/wait/acquire-loop.ts'

@@ -2,7 +2,7 @@
 
 import { expect, test, vi } from 'vitest'
 import { DATA_LOSS_CHECK_INTERVAL_MS, type RequestRef } from '../../src/contract.ts'
-import type { InternalLease } from '../../src/core/lease/lease.ts'
+import type { InternalLease } from '../../src/core/lease/lease-handle.ts'
 import { BackendError } from '../../src/errors/errors.ts'
 import type { Lease } from '../../src/index.ts'
 import { connect } from '../harness/connect.ts'

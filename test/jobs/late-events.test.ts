@@ -1,7 +1,7 @@
 /** Requests, shutdowns and deadlines between the return of a job's function and its record. */
 
 import { expect, test } from 'vitest'
-import type { LeaseHandle } from '../../src/core/lease/lease.ts'
+import type { LeaseHandle } from '../../src/core/lease/lease-handle.ts'
 import type { JobContext } from '../../src/index.ts'
 import { collectWarnings, createWorld } from '../harness/helpers/world.ts'
 import { EPOCH } from './helpers.ts'

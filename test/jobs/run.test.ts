@@ -3,7 +3,7 @@
 import { expect, test } from 'vitest'
 import { LOCAL_POLICY } from '../../src/backends/file/policy.ts'
 import { memoryBackend } from '../../src/backends/memory/index.ts'
-import type { LeaseHandle } from '../../src/core/lease/lease.ts'
+import type { LeaseHandle } from '../../src/core/lease/lease-handle.ts'
 import { BackendError } from '../../src/errors/errors.ts'
 import type { JobContext, JobOptions, JobResult, JobRunOptions, Locks } from '../../src/index.ts'
 import { JobCoordinator } from '../../src/jobs/coordinator.ts'

@@ -4,7 +4,8 @@
  */
 
 import { setTimeout as sleep } from 'node:timers/promises'
-import type { LeaseHandle, Lease } from '../../core/lease/lease.ts'
+import type { LeaseHandle } from '../../core/lease/lease-handle.ts'
+import type { Lease } from '../../core/lease/lease.ts'
 import { getErrorCode, getErrorMessage } from '../../errors/error-info.ts'
 import type { JobClaim } from '../../jobs/attempt.ts'
 import { selectLeaseClocks } from '../../runtime/lease-clock.ts'

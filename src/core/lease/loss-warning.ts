@@ -4,7 +4,7 @@
  */
 
 import type { LeaseLostError } from '../../errors/errors.ts'
-import type { InternalLease, LeaseHandle, LossReporter } from './lease.ts'
+import type { InternalLease, LeaseHandle, LossReporter } from './lease-handle.ts'
 
 /**
  * Makes a lease report its loss once, however many names it has: as soon as the client knows of the

@@ -9,7 +9,7 @@ import { nextLoopIteration } from '../../runtime/next-tick.ts'
 import type { Timing } from '../../runtime/timing.ts'
 import { formatDuration } from '../../util/format.ts'
 import { LinkedList } from '../../util/linked-list.ts'
-import type { LeaseHandle } from '../lease/lease.ts'
+import type { LeaseHandle } from '../lease/lease-handle.ts'
 import type { Releaser } from '../lease/releaser.ts'
 
 /** After this many calls on a closed client, the next rejection waits for an event loop iteration. */

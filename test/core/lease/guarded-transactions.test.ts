@@ -1,7 +1,8 @@
 /** What `run` reports when its function uses guarded transactions, in simulated time. */
 
 import { describe, expect, test } from 'vitest'
-import type { BaseLease, InternalLease } from '../../../src/core/lease/lease.ts'
+import type { InternalLease } from '../../../src/core/lease/lease-handle.ts'
+import type { BaseLease } from '../../../src/core/lease/lease.ts'
 import { sleepFor } from '../../../src/runtime/runtime.ts'
 import {
   collectEvents,

@@ -4,7 +4,7 @@
  */
 
 import { expect, test } from 'vitest'
-import type { LeaseHandle } from '../../../src/core/lease/lease.ts'
+import type { LeaseHandle } from '../../../src/core/lease/lease-handle.ts'
 import { interceptCommands } from '../../harness/helpers/commands.ts'
 import { createWorld } from '../../harness/helpers/world.ts'
 
