@@ -7,10 +7,10 @@ import {
   getSinceRenewalMsIfOverdue,
   isDetachedOwner,
   isLongHold,
-  type OwnerMetadata,
   type Participant,
   sanitizeDurationMs,
 } from '../core/request/owner-info.ts'
+import type { OwnerMetadata } from '../core/request/owner-metadata.ts'
 import { findWaitCause } from '../core/wait/wait-cause.ts'
 import { describeJobFailure, findJobRun } from '../jobs/status.ts'
 import type { JobStatus } from '../jobs/types.ts'

@@ -13,14 +13,12 @@ import { inspectQueue } from './inspect.ts'
 import type { LeaseHandle } from './lease/lease-handle.ts'
 import { getEnclosingLocks } from './lock-context.ts'
 import { QUEUE_KINDS, type ResolvedOptions } from './request/options.ts'
+import { isDetachedOwner, type ParentLock, type Participant } from './request/owner-info.ts'
 import {
   decodeOwnerInfo,
-  isDetachedOwner,
   type OwnerMetadata,
   PARENT_PROCESS_LOCK,
-  type ParentLock,
-  type Participant,
-} from './request/owner-info.ts'
+} from './request/owner-metadata.ts'
 
 /**
  * Bounds the deadlock search: the most locks that it visits, and waiters that it reads per lock.

@@ -6,12 +6,8 @@ import { ClosedError } from '../errors/errors.ts'
 import { withToJson } from '../util/json.ts'
 import type { ClientServices } from './client-services.ts'
 import { type AttemptOptions, FAIL_FAST, type RetryLimit } from './dispatch/retrier.ts'
-import {
-  decodeOwnerInfo,
-  type Participant,
-  readPermits,
-  sanitizeDurationMs,
-} from './request/owner-info.ts'
+import { type Participant, sanitizeDurationMs } from './request/owner-info.ts'
+import { decodeOwnerInfo, readPermits } from './request/owner-metadata.ts'
 
 const POLL_INTERVAL_MS = 1000
 

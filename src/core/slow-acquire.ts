@@ -12,13 +12,9 @@ import type { ClientServices } from './client-services.ts'
 import { findDeadlock } from './deadlock-detector.ts'
 import { countWaiters, toParticipant } from './inspect.ts'
 import { channels, emit, type HoldfastEvents } from './lease/events.ts'
-import {
-  describeOverdueHolder,
-  isDetachedOwner,
-  isForeignOwner,
-  PARENT_PROCESS_LOCK,
-  type Participant,
-} from './request/owner-info.ts'
+import { describeOverdueHolder } from './request/format-owner.ts'
+import { isDetachedOwner, isForeignOwner, type Participant } from './request/owner-info.ts'
+import { PARENT_PROCESS_LOCK } from './request/owner-metadata.ts'
 import type { Acquisition } from './wait/acquisition.ts'
 
 type WaitReport = Omit<HoldfastEvents['holdfast:slow-acquire'], 'lockName' | 'kind' | 'waitedMs'>

@@ -2,8 +2,9 @@
 
 import type { RetryLimit } from '../core/dispatch/retrier.ts'
 import { inspectQueue, listQueues, toParticipant } from '../core/inspect.ts'
+import { toSafeString } from '../core/request/format-owner.ts'
 import { formatQueueName } from '../core/request/options.ts'
-import { type Participant, toSafeString } from '../core/request/owner-info.ts'
+import type { Participant } from '../core/request/owner-info.ts'
 import { registerTasks } from '../primitives/background-task.ts'
 import type { LockClientDependencies } from '../primitives/lockable.ts'
 import { checkFullName } from '../validation/validate.ts'

@@ -8,7 +8,8 @@ import { createSharedRequest } from '../command.ts'
 import type { QueueSnapshot } from '../contract.ts'
 import type { ClientServices } from '../core/client-services.ts'
 import type { ResolvedOptions } from '../core/request/options.ts'
-import { decodeOwnerInfo, type OwnerInfo } from '../core/request/owner-info.ts'
+import type { OwnerInfo } from '../core/request/owner-info.ts'
+import { decodeOwnerInfo } from '../core/request/owner-metadata.ts'
 import { toStoredError } from '../core/request/stored-error.ts'
 
 /** A leader that has lasted this long has recovered from earlier failures. */

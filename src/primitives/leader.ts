@@ -3,7 +3,8 @@
 import type { QueueSnapshot } from '../contract.ts'
 import type { ClientServices } from '../core/client-services.ts'
 import { inspectQueue, type PollOptions, pollQueueSnapshots } from '../core/inspect.ts'
-import { decodeOwnerInfo, type OwnerInfo } from '../core/request/owner-info.ts'
+import type { OwnerInfo } from '../core/request/owner-info.ts'
+import { decodeOwnerInfo } from '../core/request/owner-metadata.ts'
 import { withToJson } from '../util/json.ts'
 
 /** The leader of an election, as seen by an observer. */

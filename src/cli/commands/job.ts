@@ -3,7 +3,7 @@
 import { withoutRetries } from '../../admin/admin.ts'
 import { describeNextStep } from '../../admin/next-step.ts'
 import { assessJob } from '../../admin/status.ts'
-import { describeOwner, formatOwner } from '../../core/request/owner-info.ts'
+import { describeOwner, formatOwner } from '../../core/request/format-owner.ts'
 import { getErrorCode, getErrorMessage } from '../../errors/error-info.ts'
 import { followTrigger, type TriggerProgress } from '../../jobs/follow.ts'
 import { triggerJob } from '../../jobs/operations.ts'

@@ -9,12 +9,8 @@ import {
   describeLastFailure,
 } from '../../admin/status.ts'
 import { STATUSES, compareStatuses, needsAttention } from '../../admin/statuses.ts'
-import {
-  describeOwner,
-  isDetachedOwner,
-  isForeignOwner,
-  type Participant,
-} from '../../core/request/owner-info.ts'
+import { describeOwner } from '../../core/request/format-owner.ts'
+import { isDetachedOwner, isForeignOwner, type Participant } from '../../core/request/owner-info.ts'
 import { getErrorMessage } from '../../errors/error-info.ts'
 import { findJobRun } from '../../jobs/status.ts'
 import type { JobStatus } from '../../jobs/types.ts'

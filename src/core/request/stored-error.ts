@@ -1,5 +1,5 @@
 import { toLogLine } from '../../errors/format-error.ts'
-import { toSafeString } from './owner-info.ts'
+import { toSafeString } from './format-owner.ts'
 
 /** The length up to which the name, the code and the message of an error are stored. */
 const MAX_ERROR_FIELD_LENGTH = 200

@@ -13,7 +13,7 @@ import { emit } from '../lease/events.ts'
 import type { LeaseHandle } from '../lease/lease-handle.ts'
 import type { AcquireFailure } from '../request/lock-trace.ts'
 import type { ResolvedOptions } from '../request/options.ts'
-import type { MetadataEncoder } from '../request/owner-info.ts'
+import type { MetadataEncoder } from '../request/owner-metadata.ts'
 import { AcquireAttempt, type AttemptDeps } from './acquire-attempt.ts'
 import { Acquisition, type AcquisitionDeps, type Caller } from './acquisition.ts'
 

@@ -10,7 +10,7 @@
 import type { QueueSnapshot } from '../../contract.ts'
 import type { TimerHandle, TimerQueue } from '../../runtime/timer-queue.ts'
 import type { LockTrace } from '../request/lock-trace.ts'
-import { readTraceparent } from '../request/owner-info.ts'
+import { readTraceparent } from '../request/owner-metadata.ts'
 
 const MIN_INTERVAL_MS = 50
 /** Bounds the links of a writer behind many readers. The oldest holders come first. */

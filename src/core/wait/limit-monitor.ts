@@ -7,8 +7,9 @@ import type { Log } from '../../log/log.ts'
 import { WarningLimiter } from '../../log/warning-limiter.ts'
 import { addMs, DISTANT_PAST, type TimeoutInstant } from '../../runtime/instant.ts'
 import type { Clocks } from '../../runtime/runtime.ts'
+import { formatOwner } from '../request/format-owner.ts'
 import type { ResolvedOptions } from '../request/options.ts'
-import { decodeOwnerInfo, formatOwner, readPermits } from '../request/owner-info.ts'
+import { decodeOwnerInfo, readPermits } from '../request/owner-metadata.ts'
 
 /** A single read would miss a client that is deployed later, so each name is read this often. */
 const READ_INTERVAL_MS = 60_000
