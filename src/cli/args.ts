@@ -5,7 +5,7 @@
 
 import { constants } from 'node:os'
 import { parseArgs } from 'node:util'
-import { MAX_SEMAPHORE_LIMIT, QUEUE_KINDS, type QueueKind } from '../core/request/options.ts'
+import { MAX_SEMAPHORE_LIMIT, QUEUE_KINDS, type QueueKind } from '../core/request/lock-types.ts'
 import { getErrorCode, getErrorMessage } from '../errors/error-info.ts'
 import { didYouMean } from '../util/format.ts'
 import { parseDuration } from '../validation/duration.ts'

@@ -1,7 +1,7 @@
 /** The options that `run` and `acquire` share for a busy lock, and the error that reports it. */
 
 import { withoutRetries } from '../admin/admin.ts'
-import type { QueueKind } from '../core/request/options.ts'
+import type { QueueKind } from '../core/request/lock-types.ts'
 import type { Locks } from '../locks.ts'
 import { formatDuration } from '../util/format.ts'
 import type { ParsedArgs } from './args.ts'

@@ -12,7 +12,8 @@ import { FAIL_FAST } from './dispatch/retrier.ts'
 import { inspectQueue } from './inspect.ts'
 import type { LeaseHandle } from './lease/lease-handle.ts'
 import { getEnclosingLocks } from './lock-context.ts'
-import { QUEUE_KINDS, type ResolvedOptions } from './request/options.ts'
+import { QUEUE_KINDS } from './request/lock-types.ts'
+import type { ResolvedOptions } from './request/options.ts'
 import { isDetachedOwner, type ParentLock, type Participant } from './request/owner-info.ts'
 import {
   decodeOwnerInfo,

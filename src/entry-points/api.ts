@@ -21,13 +21,8 @@ export type {
 } from '../core/lease/events.ts'
 export type { LeaseState, ReleaseOutcome } from '../core/lease/held-lock.ts'
 export type { BaseLease, Lease, MultiLease } from '../core/lease/lease.ts'
-export type {
-  AcquireOptions,
-  LeaseOptions,
-  Mode,
-  QueueKind,
-  WaitOptions,
-} from '../core/request/options.ts'
+export type { AcquireOptions, LeaseOptions, WaitOptions } from '../core/request/options.ts'
+export type { Mode, QueueKind } from '../core/request/lock-types.ts'
 export type { OwnerInfo, ParentLock, Participant } from '../core/request/owner-info.ts'
 export type { Admin, LockStatus, QueueOptions, RequestReleaseOptions } from '../admin/admin.ts'
 export type { AnyHoldfastError, HoldfastErrorCode, LossReason } from '../errors/errors.ts'

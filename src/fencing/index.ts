@@ -6,7 +6,7 @@
  * @module holdfast/fencing
  */
 export type { IoRedisLike, NodeRedisLike, RedisLike } from '../backends/redis/drivers/clients.ts'
-export type { Mode } from '../core/request/options.ts'
+export type { Mode } from '../core/request/lock-types.ts'
 export { etcdConditions } from './etcd.ts'
 export type { EtcdCondition } from './etcd.ts'
 export type { PostgresFencingOptions } from './idle-timeout.ts'

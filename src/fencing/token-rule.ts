@@ -14,7 +14,7 @@
 
 import type { InternalLease } from '../core/lease/lease-handle.ts'
 import type { MultiLease } from '../core/lease/lease.ts'
-import type { Mode } from '../core/request/options.ts'
+import type { Mode } from '../core/request/lock-types.ts'
 import { ArgumentRangeError, ArgumentTypeError } from '../errors/errors.ts'
 import { compareByName } from '../util/compare-by-name.ts'
 import { describeValue } from '../util/format.ts'

@@ -20,11 +20,8 @@ import type { ClientServices } from '../core/client-services.ts'
 import { isHeldByEnclosingCode } from '../core/deadlock-detector.ts'
 import { FAIL_FAST, type RetryLimit } from '../core/dispatch/retrier.ts'
 import type { LeaseHandle } from '../core/lease/lease-handle.ts'
-import {
-  EXCLUSIVE_LOCK_TYPE,
-  type ResolvedOptions,
-  resolveOptions,
-} from '../core/request/options.ts'
+import { EXCLUSIVE_LOCK_TYPE } from '../core/request/lock-types.ts'
+import { type ResolvedOptions, resolveOptions } from '../core/request/options.ts'
 import type { Participant } from '../core/request/owner-info.ts'
 import { toStoredError } from '../core/request/stored-error.ts'
 import { isTimeout } from '../errors/backoff.ts'

@@ -21,7 +21,7 @@
 import type { ClientServices } from '../core/client-services.ts'
 import type { InternalLease } from '../core/lease/lease-handle.ts'
 import { getEnclosingLocksOfClient } from '../core/lock-context.ts'
-import { formatQueueName } from '../core/request/options.ts'
+import { formatQueueName } from '../core/request/lock-types.ts'
 import { ClosedError, HoldfastError, LeaseLostError } from '../errors/errors.ts'
 import { replaceTask } from '../primitives/background-task.ts'
 import {

@@ -3,7 +3,7 @@
 import type { RetryLimit } from '../core/dispatch/retrier.ts'
 import { inspectQueue, listQueues, toParticipant } from '../core/inspect.ts'
 import { toSafeString } from '../core/request/format-owner.ts'
-import { formatQueueName } from '../core/request/options.ts'
+import { formatQueueName } from '../core/request/lock-types.ts'
 import type { Participant } from '../core/request/owner-info.ts'
 import { registerTasks } from '../primitives/background-task.ts'
 import type { LockClientDependencies } from '../primitives/lockable.ts'

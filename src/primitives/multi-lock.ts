@@ -9,9 +9,9 @@ import {
 import type { MultiLease } from '../core/lease/lease.ts'
 import { CallDeadline } from '../core/request/call-deadline.ts'
 import { type LockTrace, traceChannel } from '../core/request/lock-trace.ts'
+import { EXCLUSIVE_LOCK_TYPE } from '../core/request/lock-types.ts'
 import {
   type AcquireOptions,
-  EXCLUSIVE_LOCK_TYPE,
   type ResolvedOptions,
   resolveOptions,
 } from '../core/request/options.ts'

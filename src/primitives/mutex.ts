@@ -1,13 +1,8 @@
 /** Mutexes and read-write locks. */
 
 import type { LeaseHandle } from '../core/lease/lease-handle.ts'
-import {
-  type AcquireOptions,
-  EXCLUSIVE_LOCK_TYPE,
-  type LockType,
-  resolveOptions,
-  SHARED_LOCK_TYPE,
-} from '../core/request/options.ts'
+import { EXCLUSIVE_LOCK_TYPE, type LockType, SHARED_LOCK_TYPE } from '../core/request/lock-types.ts'
+import { type AcquireOptions, resolveOptions } from '../core/request/options.ts'
 import { checkArguments } from '../validation/check-arguments.ts'
 import { acquireWithEnclosingLocks } from './acquire-in-context.ts'
 import { createLockable, type Lockable, type LockClientDependencies } from './lockable.ts'

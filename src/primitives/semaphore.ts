@@ -1,11 +1,10 @@
 /** Counting semaphores: each holder takes one or more of a limited number of permits. */
 
 import type { LeaseHandle } from '../core/lease/lease-handle.ts'
+import { createSemaphoreLockType, MAX_SEMAPHORE_LIMIT } from '../core/request/lock-types.ts'
 import {
   ACQUIRE_OPTION_NAMES,
   type AcquireOptions,
-  createSemaphoreLockType,
-  MAX_SEMAPHORE_LIMIT,
   resolveOptions,
 } from '../core/request/options.ts'
 import { checkName, parseCount } from '../validation/validate.ts'

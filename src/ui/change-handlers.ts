@@ -4,7 +4,7 @@
  */
 
 import { type Admin, isHolder, removeWaiter } from '../admin/admin.ts'
-import { QUEUE_KINDS, type QueueKind } from '../core/request/options.ts'
+import { QUEUE_KINDS, type QueueKind } from '../core/request/lock-types.ts'
 import { ArgumentTypeError } from '../errors/errors.ts'
 import { type ChangeOutcome, JOB_ACTIONS } from './api-types.ts'
 import type { SnapshotSource } from './snapshot-source.ts'

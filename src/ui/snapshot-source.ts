@@ -1,6 +1,6 @@
 import { type Admin, describeUnlistedLocks, withoutRetries } from '../admin/admin.ts'
 import { getWorseStatus, needsAttention } from '../admin/statuses.ts'
-import type { QueueKind } from '../core/request/options.ts'
+import type { QueueKind } from '../core/request/lock-types.ts'
 import { getErrorCode, getErrorMessage } from '../errors/error-info.ts'
 import type { Runtime } from '../runtime/runtime.ts'
 import { formatCount, formatElapsed } from '../util/format.ts'

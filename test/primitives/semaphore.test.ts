@@ -1,6 +1,6 @@
 import { expect, test } from 'vitest'
 import { MAX_CAPACITY } from '../../src/contract.ts'
-import { createSemaphoreLockType, MAX_SEMAPHORE_LIMIT } from '../../src/core/request/options.ts'
+import { createSemaphoreLockType, MAX_SEMAPHORE_LIMIT } from '../../src/core/request/lock-types.ts'
 import type { Lease, Semaphore } from '../../src/index.ts'
 import { bindCommands } from '../harness/helpers/commands.ts'
 import { collectWarnings, createWorld, trackOutcome } from '../harness/helpers/world.ts'

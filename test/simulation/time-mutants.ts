@@ -42,7 +42,7 @@ export const TIME_MUTANTS: Readonly<Record<string, readonly Mutant[]>> = {
       description: 'the default margin is at most 5 s, which the drift of a long lease exceeds',
       patches: [
         {
-          file: 'core/request/options.ts',
+          file: 'core/request/validity.ts',
           find: 'Math.max(ttlMs / TTL_TO_MARGIN_RATIO,',
           replace: 'Math.max(Math.min(ttlMs / TTL_TO_MARGIN_RATIO, 5000),',
         },

@@ -40,12 +40,8 @@ import {
 } from '../../runtime/instant.ts'
 import { formatDuration } from '../../util/format.ts'
 import type { Dispatcher, SendOptions } from '../dispatch/dispatcher.ts'
-import {
-  getMarginMs,
-  getTtlForValidityMs,
-  getValidityMs,
-  type ResolvedOptions,
-} from '../request/options.ts'
+import type { ResolvedOptions } from '../request/options.ts'
+import { getMarginMs, getTtlForValidityMs, getValidityMs } from '../request/validity.ts'
 import { GracePeriod } from './grace-period.ts'
 import type { LeaseRenewer, Renewable, RenewalEntry } from './lease-renewer.ts'
 import type { ReleaseReply, Releaser } from './releaser.ts'

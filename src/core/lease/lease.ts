@@ -1,7 +1,7 @@
 /** The public interfaces of a lease. `lease-handle.ts` implements them. */
 
 import type { Duration } from '../../validation/duration.ts'
-import type { Mode } from '../request/options.ts'
+import type { Mode } from '../request/lock-types.ts'
 import type { LeaseState, ReleaseOutcome } from './held-lock.ts'
 
 /** The members that leases on one name and on several names have in common. */

@@ -3,7 +3,8 @@
 import type { Runtime } from '../../runtime/runtime.ts'
 import { isObject } from '../../validation/validate.ts'
 import { describeOwner } from './format-owner.ts'
-import type { LockType, ResolvedOptions } from './options.ts'
+import type { LockType } from './lock-types.ts'
+import type { ResolvedOptions } from './options.ts'
 import {
   type OwnerInfo,
   type ParentLock,
