@@ -16,108 +16,49 @@
  * Expiry: each entry has its own lease, and a command for one entry never ages another. Server and
  * client clocks can both jump, so a lease expires only when it has elapsed on both the server's
  * clock and the clock of the client that sent the current command. Otherwise a forward jump of the
- * server's clock would grant a held lock to a second client. See `getRemainingMs`.
+ * server's clock would grant a held lock to a second client. See `expiry.ts`.
  */
 
 import { throwUnknownCommand } from '../command.ts'
 import {
   type AcquireResult,
-  CLAIM_LEASE_FACTOR,
   type Command,
   type CommandResult,
-  type HeldResult,
   type InspectCommand,
   type LockRequest,
   type NotFoundResult,
   type Op,
   type QueueSnapshot,
-  type RejectedResult,
   type RenewResult,
   type RequestRef,
-  type RequestSnapshot,
   TOMBSTONE_TTL_MS,
-  type WaitingResult,
 } from '../contract.ts'
-
-/** A queued request, either a holder or a waiter. Times are on the server's clock unless noted. */
-export interface QueueEntry {
-  readonly name: string
-  readonly ownerToken: string
-  fencingToken: number
-  readonly weight: number
-  readonly waiterTtlMs: number
-  /** Unset once the owner has been told that it holds the lock. */
-  claimTimeoutMs?: number | undefined
-  readonly orphanGraceMs?: number
-  readonly detached?: true
-  readonly metadata: string | undefined
-  /**
-   * The ID of the `file:` backend instance that made this request. If that instance dies, the entry
-   * is removed. Unset for an entry that outlives it: see {@link isOwnerless}.
-   */
-  owner: string | undefined
-  /**
-   * Whether child processes of the owner may still be working under this lock. If so, the entry
-   * outlives its owner by at most `orphanGraceMs`.
-   */
-  hasChildren?: boolean
-  /** The owner has died, and the entry is kept only because of {@link hasChildren}. */
-  isOrphaned?: boolean
-  /** When the lease expires. */
-  expiresAt: number
-  /** The duration of the current lease. */
-  leaseMs: number
-  /** When the current lease started, on the client's clock. */
-  clientLeaseStartAt?: number | undefined
-  /** The wall-clock time at which an ownerless entry expires at the latest. */
-  wallUntil?: number
-  readonly enqueuedAt: number
-  heldAt: number | undefined
-  retained: boolean
-}
-
-/** The FIFO queue of one lock. */
-export interface Queue {
-  readonly name: string
-  readonly capacity: number
-  readonly entries: QueueEntry[]
-  /** The number of holders, which are the entries at the front of the queue. */
-  holderCount: number
-  /** The total weight of the holders. */
-  heldWeight: number
-  /**
-   * A lower bound on the expiry of all entries, which lets most commands skip pruning. 0 forces a
-   * scan, for example because an ownerless entry can expire by the wall clock at any time.
-   */
-  earliestExpiryAt: number
-  /**
-   * The server time of the last command on this queue. If the next command has an earlier time, the
-   * server's clock was set back.
-   */
-  lastCommandAt: number
-  /** Fields written by a later version of holdfast, preserved unchanged. */
-  readonly unknownFields: object
-}
-
-/**
- * The server time at which a command takes effect: `monotonicMs` for expiry, `wallMs` for fencing
- * tokens. With a local backend, `monotonicMs` never jumps. A remote server only has a clock that
- * can jump, so the reading then includes the client's clock as well.
- */
-export interface ClockReading {
-  readonly monotonicMs: number
-  readonly wallMs: number
-  /** The wall clock of the client that sent the command. */
-  readonly clientWallMs?: number
-  /**
-   * How far this clock reading may predate the queue state, if the two were not read atomically. A
-   * lease can then appear to start up to this far in the future, which must not be mistaken for a
-   * clock that was set back.
-   */
-  readonly lagMs?: number
-  /** How much the server's clocks may differ. The TTLs of the command include it. */
-  readonly skewMs?: number
-}
+import {
+  canGrantImmediately,
+  findPosition,
+  isDetachedHolder,
+  type Queue,
+  type QueueEntry,
+} from './entry.ts'
+import {
+  type ClockReading,
+  getClaimLeaseMs,
+  getRemainingMs,
+  getServerRemainingMs,
+  markClaimed,
+  renewHolder,
+  renewWaiter,
+  startLease,
+} from './expiry.ts'
+import {
+  createRejectedResult,
+  createSnapshot,
+  createStatusResult,
+  FORCE_RELEASED,
+  NOT_FOUND,
+  PASSED_OVER,
+} from './results.ts'
+import { findAbsentWaiters, findSilentWaiters, isInRollCall } from './roll-call.ts'
 
 /**
  * The upper limit for the wall clock when it is used for fencing tokens. Tokens are microseconds,
@@ -125,12 +66,6 @@ export interface ClockReading {
  * acquisition under a fake date such as 9999 would give all later holders the same token.
  */
 const MAX_TOKEN_TIMESTAMP_MS = Date.UTC(2200, 0)
-
-/**
- * Outside a roll call, a waiter's lease is extended only after this fraction of it has elapsed, so
- * most polls leave the state unchanged.
- */
-const WAITER_RENEWAL_FRACTION = 1 / 4
 
 /** The commands that mutate a lock table. */
 export type QueueCommand = Command<Exclude<Op, 'inspect'>>
@@ -147,7 +82,7 @@ interface Tombstone {
  * any level, and the table preserves them.
  *
  * Different versions must derive the same state from the same `file:` log, so changing a rule in
- * this file requires a new log format.
+ * this folder requires a new log format.
  */
 export interface TableState {
   readonly lastFencingToken: number
@@ -161,10 +96,6 @@ interface QueueState {
   readonly capacity: number
   readonly entries: readonly QueueEntry[]
 }
-
-export const NOT_FOUND = { status: 'not-found' } as const
-const PASSED_OVER = { status: 'not-found', passedOver: true } as const
-const FORCE_RELEASED = { status: 'not-found', forceReleased: true } as const
 
 export interface LockTableOptions {
   /**
@@ -685,218 +616,10 @@ export class LockTable {
 }
 
 /**
- * Whether an entry belongs to no process, and so survives process exit and a reboot: it is
- * retained, or it is a detached holder whose grant has been reported.
- */
-export function isOwnerless(entry: Readonly<QueueEntry>): boolean {
-  return entry.retained || (isDetachedHolder(entry) && entry.owner === undefined)
-}
-
-function isDetachedHolder({ detached, heldAt }: Readonly<QueueEntry>): boolean {
-  return detached === true && heldAt !== undefined
-}
-
-/**
  * Returns the time for the first fencing token of a table, which may replace a lost one. A clock of
  * whole seconds would repeat the lost table's tokens of this second, so start in its middle.
  */
 function getFirstTokenTimeMs({ wallMs, skewMs = 0 }: ClockReading): number {
   const mayBeTruncated = skewMs >= 1000 && wallMs % 1000 === 0
   return mayBeTruncated ? wallMs + 500 : wallMs
-}
-
-/**
- * Starts a lease of `durationMs`. Commands can arrive out of order, so the recorded client time
- * never moves backwards.
- */
-function startLease(entry: QueueEntry, durationMs: number, now: ClockReading): void {
-  entry.expiresAt = now.monotonicMs + durationMs
-  entry.leaseMs = durationMs
-  if (now.clientWallMs !== undefined)
-    entry.clientLeaseStartAt = Math.max(now.clientWallMs, entry.clientLeaseStartAt ?? 0)
-}
-
-/** Returns the TTL between the promotion of a waiter and its first renewal as a holder. */
-function getClaimLeaseMs({ claimTimeoutMs, waiterTtlMs }: QueueEntry): number {
-  return claimTimeoutMs === undefined ? waiterTtlMs : claimTimeoutMs * CLAIM_LEASE_FACTOR
-}
-
-/** An entry of a local backend never has the field, so that it equals its copy from the log. */
-function markClaimed(entry: QueueEntry): void {
-  if (entry.claimTimeoutMs !== undefined) entry.claimTimeoutMs = undefined
-}
-
-function getLeaseAgeMs({ expiresAt, leaseMs }: QueueEntry, now: ClockReading): number {
-  return now.monotonicMs - (expiresAt - leaseMs)
-}
-
-/** Whether a holder may expire within the claim timeout of this waiter. */
-function isInRollCall(queue: Queue, { claimTimeoutMs }: QueueEntry, now: ClockReading): boolean {
-  return claimTimeoutMs !== undefined && getMinHolderRemainingMs(queue, now) <= claimTimeoutMs
-}
-
-/**
- * Evaluates the roll call if a holder has expired. A waiter is silent if its lease was last
- * restarted at least a claim timeout ago.
- *
- * @param isTry - Whether the caller cannot wait for a second roll call.
- * @returns The silent waiters. Those that had a fair chance to answer are `dead`. The others are
- *   `suspected`, and get the given time to renew: the roll call was shorter than their claim
- *   timeout, or no waiter has answered, so the server may have been unreachable.
- */
-function findSilentWaiters(
-  queue: Queue,
-  expired: readonly QueueEntry[],
-  now: ClockReading,
-  isTry: boolean,
-): { readonly dead: readonly QueueEntry[]; readonly suspected: ReadonlyMap<QueueEntry, number> } {
-  let rollCallMs = -Infinity
-  for (const entry of expired) {
-    // Count from the grant, because a client's clock may have restarted the lease just now. Only a
-    // retention can have shortened it.
-    if (entry.retained) rollCallMs = Math.max(rollCallMs, getLeaseAgeMs(entry, now))
-    else rollCallMs = Math.max(rollCallMs, now.monotonicMs - (entry.heldAt ?? Infinity))
-  }
-  const suspected = new Map<QueueEntry, number>()
-  let wasReachable = isTry
-  for (const waiter of rollCallMs === -Infinity ? [] : queue.entries.slice(queue.holderCount)) {
-    const { claimTimeoutMs } = waiter
-    if (claimTimeoutMs === undefined) continue
-    if (getLeaseAgeMs(waiter, now) < claimTimeoutMs) wasReachable = true
-    else suspected.set(waiter, claimTimeoutMs)
-  }
-  const dead = [...suspected].flatMap(([waiter, claimTimeoutMs]) =>
-    wasReachable && claimTimeoutMs <= rollCallMs ? [waiter] : [],
-  )
-  return { dead, suspected }
-}
-
-/**
- * Returns the suspected waiters that a try may remove if there was no roll call. A live waiter would
- * have removed an expired holder within its claim timeout.
- */
-function findAbsentWaiters(
-  suspected: ReadonlyMap<QueueEntry, number>,
-  expired: readonly QueueEntry[],
-  now: ClockReading,
-  isTry: boolean,
-): QueueEntry[] {
-  const holders = isTry ? expired.filter(({ heldAt }) => heldAt !== undefined) : []
-  const overdueMs = Math.max(0, ...holders.map((holder) => -getRemainingMs(holder, now)))
-  return [...suspected].flatMap(([waiter, claimTimeoutMs]) =>
-    claimTimeoutMs <= overdueMs ? [waiter] : [],
-  )
-}
-
-function renewWaiter(entry: QueueEntry, now: ClockReading, mustRecord: boolean): void {
-  const { skewMs = 0 } = now
-  const isDue =
-    getRemainingMs(entry, now) - skewMs <
-    (entry.waiterTtlMs - skewMs) * (1 - WAITER_RENEWAL_FRACTION)
-  if (isDue || mustRecord) startLease(entry, entry.waiterTtlMs, now)
-}
-
-function renewHolder(entry: QueueEntry, ttlMs: number, now: ClockReading): void {
-  markClaimed(entry)
-  // Renewals can arrive out of order, so never shorten a lease, by either clock. Restart it in any
-  // case, because the holder measures its validity from this renewal.
-  const leaseMs = Math.max(getRemainingMs(entry, now), getClientRemainingMs(entry, now), ttlMs)
-  startLease(entry, leaseMs, now)
-}
-
-function canGrantImmediately(queue: Queue, weight: number): boolean {
-  return queue.holderCount === queue.entries.length && queue.heldWeight + weight <= queue.capacity
-}
-
-function createStatusResult(
-  queue: Queue,
-  entry: QueueEntry,
-  now: ClockReading,
-): HeldResult | WaitingResult {
-  const { fencingToken } = entry
-  const ttlMs = getRemainingMs(entry, now)
-  if (entry.heldAt !== undefined) return { status: 'held', fencingToken, ttlMs }
-  const ahead = findPosition(queue, fencingToken)
-  // The first waiter polls when the earliest holder expires. It may be dead, so in a roll call the
-  // others do too.
-  const awaitsExpiry = ahead === queue.holderCount || isInRollCall(queue, entry, now)
-  const retryAfterMs = awaitsExpiry ? getMinHolderRemainingMs(queue, now) : ttlMs
-  return { status: 'waiting', fencingToken, ttlMs, ahead, retryAfterMs }
-}
-
-function createRejectedResult(
-  reason: RejectedResult['reason'],
-  queue: Queue,
-  now: ClockReading,
-): RejectedResult {
-  const firstHolder = queue.entries[0]!
-  const holderMetadata = firstHolder.metadata
-  return {
-    status: 'rejected',
-    reason,
-    retryAfterMs: getRemainingMs(firstHolder, now),
-    ...(holderMetadata === undefined ? {} : { holderMetadata }),
-  }
-}
-
-/** Returns the time until the earliest holder expires, unless it renews. */
-function getMinHolderRemainingMs(queue: Queue, now: ClockReading): number {
-  let first = Infinity
-  for (let index = 0; index < queue.holderCount; index += 1)
-    first = Math.min(first, getRemainingMs(queue.entries[index]!, now))
-  return first
-}
-
-/** Returns the time until an entry expires, unless it is renewed. */
-function getRemainingMs(entry: QueueEntry, now: ClockReading): number {
-  // If more time remains than the lease's duration, the server's clock was set back, and the lease
-  // restarts.
-  const remainingMs = Math.min(getServerRemainingMs(entry, now), entry.leaseMs)
-  // The client's clock can postpone an expiry, to protect a holder that is still working. That does
-  // not apply to a retained (already released) entry, which expires by the server's clock.
-  if (remainingMs > 0 || entry.retained) return remainingMs
-  // The lease has expired on the server's clock, but that clock may have jumped forward. Keep the
-  // lease until it has also elapsed on the client's clock.
-  return Math.max(remainingMs, getClientRemainingMs(entry, now))
-}
-
-/** Returns the time until an entry expires by the calling client's clock, if that is known. */
-function getClientRemainingMs(entry: QueueEntry, { clientWallMs }: ClockReading): number {
-  const { clientLeaseStartAt, leaseMs } = entry
-  if (clientLeaseStartAt === undefined || clientWallMs === undefined) return -Infinity
-  return leaseMs - Math.max(0, clientWallMs - clientLeaseStartAt)
-}
-
-/**
- * Returns the time until an entry expires by the server's clocks alone. An ownerless entry expires
- * by the monotonic or the wall clock, whichever is first. The monotonic clock stops during system
- * suspend, so on a laptop it alone could keep a ten-minute reservation through the night.
- */
-function getServerRemainingMs(entry: QueueEntry, now: ClockReading): number {
-  return Math.min(entry.expiresAt - now.monotonicMs, (entry.wallUntil ?? Infinity) - now.wallMs)
-}
-
-/** Finds the index of a queued entry by binary search. Queues are sorted by fencing token. */
-function findPosition(queue: Queue, fencingToken: number): number {
-  let low = 0
-  let high = queue.entries.length - 1
-  while (low < high) {
-    const middle = (low + high) >>> 1
-    if (queue.entries[middle]!.fencingToken < fencingToken) low = middle + 1
-    else high = middle
-  }
-  return low
-}
-
-function createSnapshot(entry: QueueEntry, now: ClockReading, isHolder: boolean): RequestSnapshot {
-  const nowMs = now.monotonicMs
-  return {
-    fencingToken: entry.fencingToken,
-    weight: entry.weight,
-    ageMs: Math.max(0, nowMs - entry.enqueuedAt),
-    remainingMs: getRemainingMs(entry, now),
-    retained: entry.retained,
-    ...(isHolder ? { heldMs: Math.max(0, nowMs - (entry.heldAt ?? nowMs)) } : {}),
-    ...(entry.metadata === undefined ? {} : { metadata: entry.metadata }),
-  }
 }

@@ -2,7 +2,8 @@
 
 import { versionError } from '../backend-kit/errors.ts'
 import { BackendError } from '../errors/errors.ts'
-import { LockTable, type QueueEntry, type TableState } from '../queue/lock-table.ts'
+import type { QueueEntry } from '../queue/entry.ts'
+import { LockTable, type TableState } from '../queue/lock-table.ts'
 import type { AttachedDocument } from './pooled-store.ts'
 import type { ReadResult } from './store.ts'
 

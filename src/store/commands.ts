@@ -1,7 +1,8 @@
 /** Applies commands to a working copy, and classifies them and their results. Performs no I/O. */
 
 import type { Command, CommandResult, HeldResult, WaitingResult } from '../contract.ts'
-import type { LockTable, QueueCommand, QueueEntry, TableState } from '../queue/lock-table.ts'
+import type { QueueEntry } from '../queue/entry.ts'
+import type { LockTable, QueueCommand, TableState } from '../queue/lock-table.ts'
 import { getEntries } from './table-state.ts'
 import type { WorkingCopy } from './working-copy.ts'
 

@@ -3,14 +3,14 @@
  *
  * Each round reads the document, applies all of this client's pending commands for the name, and
  * writes it back with compare-and-swap. After a write conflict, the round is repeated. The locking
- * rules are in `src/queue/lock-table.ts`.
+ * rules are in `src/queue/`.
  */
 
 import { closedError } from '../backend-kit/errors.ts'
 import type { BackendEvent, Command, CommandResult, LockRequest } from '../contract.ts'
 import { getErrorMessage, isProgrammingError } from '../errors/error-info.ts'
 import { BackendError } from '../errors/errors.ts'
-import { NOT_FOUND } from '../queue/lock-table.ts'
+import { NOT_FOUND } from '../queue/results.ts'
 import type { Runtime } from '../runtime/runtime.ts'
 import type { WriteSchedule } from './codec.ts'
 import {

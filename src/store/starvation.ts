@@ -14,7 +14,8 @@
  */
 
 import type { Command } from '../contract.ts'
-import type { ClockReading, LockTable } from '../queue/lock-table.ts'
+import type { ClockReading } from '../queue/expiry.ts'
+import type { LockTable } from '../queue/lock-table.ts'
 import type { Runtime } from '../runtime/runtime.ts'
 import { CAS_CLAIM_TIMEOUT_MS } from './claim-timeout.ts'
 import {

@@ -1,6 +1,6 @@
 /**
  * The compare-and-swap interface that a custom store implements. The locking rules themselves are
- * in `src/queue/lock-table.ts`.
+ * in `src/queue/`.
  */
 
 import type { Diagnostic } from '../contract.ts'

@@ -1,6 +1,6 @@
 /** The format of `WriteRequest.summary`, which lets waiters poll without reading the document. */
 
-import type { QueueEntry } from '../queue/lock-table.ts'
+import type { QueueEntry } from '../queue/entry.ts'
 
 /** Later versions may append fields. */
 type SummaryEntry = readonly [fencingToken: number, isHolder: boolean, ...others: unknown[]]

@@ -1,6 +1,7 @@
 /** Queries on the stored lock table of one document. */
 
-import type { QueueEntry, TableState } from '../queue/lock-table.ts'
+import type { QueueEntry } from '../queue/entry.ts'
+import type { TableState } from '../queue/lock-table.ts'
 
 /** Returns the requests of a document, which contains at most one queue. */
 export function getEntries({ queues }: TableState): readonly QueueEntry[] {

@@ -1,5 +1,6 @@
 import type { BackendEvent, HeldResult, WaitingResult } from '../contract.ts'
-import type { LockTable, QueueEntry } from '../queue/lock-table.ts'
+import type { QueueEntry } from '../queue/entry.ts'
+import type { LockTable } from '../queue/lock-table.ts'
 import type { Runtime, Timer } from '../runtime/runtime.ts'
 import { CAS_CLAIM_TIMEOUT_MS } from './claim-timeout.ts'
 import { decodeAttachment } from './codec.ts'

@@ -1,4 +1,5 @@
-import { type ClockReading, LockTable } from '../queue/lock-table.ts'
+import type { ClockReading } from '../queue/expiry.ts'
+import { LockTable } from '../queue/lock-table.ts'
 import { FORMAT_VERSION, type StoredQueue, type WriteSchedule } from './codec.ts'
 import { getEntries } from './table-state.ts'
 

@@ -6,12 +6,9 @@ import {
   TOMBSTONE_TTL_MS,
   type WaitingResult,
 } from '../../src/contract.ts'
-import {
-  type ClockReading,
-  LockTable,
-  type QueueEntry,
-  type TableState,
-} from '../../src/queue/lock-table.ts'
+import type { QueueEntry } from '../../src/queue/entry.ts'
+import type { ClockReading } from '../../src/queue/expiry.ts'
+import { LockTable, type TableState } from '../../src/queue/lock-table.ts'
 import { createRequest } from '../harness/helpers/commands.ts'
 import { Model } from './model.ts'
 

@@ -16,7 +16,7 @@ import {
   type RequestSnapshot,
   TOMBSTONE_TTL_MS,
 } from '../../src/contract.ts'
-import type { ClockReading } from '../../src/queue/lock-table.ts'
+import type { ClockReading } from '../../src/queue/expiry.ts'
 
 export interface Row extends LockRequest {
   readonly fencingToken: number

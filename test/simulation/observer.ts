@@ -8,7 +8,7 @@
  */
 
 import type { RequestSnapshot, QueueSnapshot } from '../../src/contract.ts'
-import type { Queue, QueueEntry } from '../../src/queue/lock-table.ts'
+import type { Queue, QueueEntry } from '../../src/queue/entry.ts'
 import type { Recorder } from '../harness/history/history.ts'
 
 /** A request as it appears in a queue snapshot. */

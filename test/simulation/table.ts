@@ -7,7 +7,8 @@
  */
 
 import type { AcquireResult } from '../../src/contract.ts'
-import type { ClockReading, LockTable } from '../../src/queue/lock-table.ts'
+import type { ClockReading } from '../../src/queue/expiry.ts'
+import type { LockTable } from '../../src/queue/lock-table.ts'
 import type { Violation } from '../harness/history/history.ts'
 import type { Library } from './library.ts'
 import { generateSingleServerPlan } from './memory/plan.ts'
@@ -153,7 +154,7 @@ export const tableMutants: readonly Mutant[] = [
     // Reverts caaf50c3.
     patches: [
       {
-        file: 'queue/lock-table.ts',
+        file: 'queue/expiry.ts',
         find: 'getClientRemainingMs(entry, now), ttlMs)',
         replace: `ttlMs)
   if (entry.clientLeaseStartAt !== undefined)

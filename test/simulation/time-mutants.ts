@@ -3,7 +3,6 @@
 import type { Mutant } from './mutant.ts'
 
 const QUEUE_LUA = 'backends/redis/queue/queue.lua'
-const LOCK_TABLE = 'queue/lock-table.ts'
 
 /** By the name of the model that catches them. */
 export const TIME_MUTANTS: Readonly<Record<string, readonly Mutant[]>> = {
@@ -56,7 +55,7 @@ export const TIME_MUTANTS: Readonly<Record<string, readonly Mutant[]>> = {
       description: "after a jump of the server's clock, a lease of over 2^31 ms counts as expired",
       patches: [
         {
-          file: LOCK_TABLE,
+          file: 'queue/expiry.ts',
           find: 'return leaseMs - Math.max(0, clientWallMs',
           replace: 'return (leaseMs | 0) - Math.max(0, clientWallMs',
         },

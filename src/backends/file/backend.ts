@@ -26,7 +26,9 @@ import type {
   AcquireResult,
 } from '../../contract.ts'
 import { BackendError, StoreRemovedError } from '../../errors/errors.ts'
-import type { ClockReading, QueueEntry, LockTable } from '../../queue/lock-table.ts'
+import type { QueueEntry } from '../../queue/entry.ts'
+import type { ClockReading } from '../../queue/expiry.ts'
+import type { LockTable } from '../../queue/lock-table.ts'
 import { nextTick, nextLoopIteration } from '../../runtime/next-tick.ts'
 import { Announcements } from './announcements.ts'
 import { hasChildren, listChildren, observeChildren } from './children.ts'

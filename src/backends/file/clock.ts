@@ -7,7 +7,7 @@
 
 import { uptime } from 'node:os'
 import { BackendError } from '../../errors/errors.ts'
-import type { ClockReading } from '../../queue/lock-table.ts'
+import type { ClockReading } from '../../queue/expiry.ts'
 import { readBootId, readTimeNamespace } from '../../runtime/platform.ts'
 import { readMachineClockMs } from '../../runtime/runtime.ts'
 

@@ -4,7 +4,7 @@
  */
 
 import type { AcquireResult } from '../../contract.ts'
-import { isOwnerless, type QueueEntry } from '../../queue/lock-table.ts'
+import { isOwnerless, type QueueEntry } from '../../queue/entry.ts'
 import { realRuntime } from '../../runtime/runtime.ts'
 import { isInstanceId, type LogOp } from './log-line.ts'
 import type { Peers } from './peers.ts'

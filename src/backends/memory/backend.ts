@@ -14,7 +14,8 @@ import type {
   CommandResult,
   QueueSnapshot,
 } from '../../contract.ts'
-import { type ClockReading, LockTable } from '../../queue/lock-table.ts'
+import type { ClockReading } from '../../queue/expiry.ts'
+import { LockTable } from '../../queue/lock-table.ts'
 import { type Clocks, realRuntime } from '../../runtime/runtime.ts'
 
 /** The backend behind `memoryBackend`. Simulations subclass it to control its clock. */

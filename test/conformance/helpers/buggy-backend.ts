@@ -8,7 +8,7 @@ import type {
   QueueSnapshot,
 } from '../../../src/contract.ts'
 import { BackendError } from '../../../src/errors/errors.ts'
-import type { ClockReading } from '../../../src/queue/lock-table.ts'
+import type { ClockReading } from '../../../src/queue/expiry.ts'
 import type { Clocks } from '../../../src/runtime/runtime.ts'
 import { Model, type QueueBug } from '../../queue/model.ts'
 

@@ -17,12 +17,9 @@ import {
   MAX_CAPACITY,
   type RequestRef,
 } from '../../../src/contract.ts'
-import {
-  type ClockReading,
-  LockTable,
-  type QueueCommand,
-  type QueueEntry,
-} from '../../../src/queue/lock-table.ts'
+import type { QueueEntry } from '../../../src/queue/entry.ts'
+import type { ClockReading } from '../../../src/queue/expiry.ts'
+import { LockTable, type QueueCommand } from '../../../src/queue/lock-table.ts'
 import { listAllQueues, bindCommands } from './commands.ts'
 
 /** 1 January 2026. */

@@ -4,7 +4,6 @@ import type { Mutant } from '../mutant.ts'
 
 const file = 'store/queue-document.ts'
 const batch = 'store/batch.ts'
-const table = 'queue/lock-table.ts'
 
 export const casMutants: readonly Mutant[] = [
   {
@@ -45,7 +44,7 @@ export const casMutants: readonly Mutant[] = [
     description: 'a lease ends when the clock of the store says so',
     patches: [
       {
-        file: table,
+        file: 'queue/expiry.ts',
         find: 'return Math.max(remainingMs, ',
         replace: 'return Math.min(remainingMs, ',
       },

@@ -159,7 +159,7 @@ export const memoryMutants: readonly Mutant[] = [
         replace: '.splice(queue.holderCount, 0, entry)\n    this.#entriesByOwnerToken',
       },
       {
-        file: table,
+        file: 'queue/entry.ts',
         find: 'function findPosition(queue: Queue, fencingToken: number): number {\n',
         replace:
           'function findPosition(queue: Queue, fencingToken: number): number {\n  if (fencingToken) return queue.entries.findIndex((each) => each.fencingToken === fencingToken)\n',
@@ -271,7 +271,7 @@ export const memoryMutants: readonly Mutant[] = [
     description: 'when the clock of the server is set back, leases last longer',
     patches: [
       {
-        file: table,
+        file: 'queue/expiry.ts',
         find: 'Math.min(getServerRemainingMs(entry, now), ',
         replace: 'Math.min(getServerRemainingMs(entry, now), Infinity + ',
       },

@@ -5,7 +5,7 @@
 
 import { getQueueName } from '../../../src/command.ts'
 import type { Backend, Command, BackendEvent } from '../../../src/contract.ts'
-import type { ClockReading } from '../../../src/queue/lock-table.ts'
+import type { ClockReading } from '../../../src/queue/expiry.ts'
 import type { SimulatedRuntime } from '../../../src/testing/simulated.ts'
 import { executeSingle, listAllQueues } from '../../harness/helpers/commands.ts'
 import type { Recorder } from '../../harness/history/history.ts'
