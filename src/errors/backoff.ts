@@ -10,6 +10,15 @@ export function getBackoffMs(retryCount: number, maxMs: number = MAX_BACKOFF_MS)
   return Math.min(INITIAL_BACKOFF_MS * 2 ** retryCount, maxMs)
 }
 
+/**
+ * Returns the limit of a caller's backoff on an overloaded server. It exceeds the longest round trip
+ * that does not count as an outage, but takes at most half of the caller's remaining time, because
+ * the server may recover meanwhile.
+ */
+export function getMaxOverloadBackoffMs(requestTimeoutMs: number, remainingMs: number): number {
+  return Math.min(2 * requestTimeoutMs, remainingMs / 2)
+}
+
 /** Returns between half and all of `ms`, so that clients do not retry in lockstep. */
 export function withJitter(ms: number, random: number): number {
   return ms * (0.5 + random / 2)
