@@ -70,16 +70,16 @@ export function runJob(
     logInfo(`${message} To limit a run, use --max-hold`, event)
   }
   const job = new JobCoordinator(getDependencies(locks), name, schedule, warn)
-  const claimJob = async (): Promise<Grant> => {
-    const claim = await job.claim(policy.waitMs, signalHandler.abortSignal)
-    if (claim.status !== 'claimed') {
+  const beginAttempt = async (): Promise<Grant> => {
+    const attempt = await job.beginAttempt(policy.waitMs, signalHandler.abortSignal)
+    if (attempt.status !== 'active') {
       signalHandler.abortSignal.throwIfAborted()
-      throw await reportSkip(task, claim, policy)
+      throw await reportSkip(task, attempt, policy)
     }
     isRunning = true
-    return { lease: claim.lease, claim }
+    return { lease: attempt.lease, attempt }
   }
-  return runUnderLock(task, claimJob, logUnlessUnattended)
+  return runUnderLock(task, beginAttempt, logUnlessUnattended)
 }
 
 /** Logs why the job was skipped, and returns the error that ends the process. */

@@ -23,7 +23,7 @@ interface Interruption {
   readonly message: string
 }
 
-export interface ClaimHooks {
+export interface AttemptHooks {
   prepareSuccess(): Outcome
   prepareFailure(thrown: unknown, interruption: Interruption | undefined): Outcome
   onSucceeded(record: StoredRecord): void
@@ -38,12 +38,12 @@ interface RunEnd {
   readonly confirmation: Promise<void> | undefined
 }
 
-/** The right to run a job for one occurrence. The caller must release its lease. */
-export class JobClaim {
-  readonly status = 'claimed'
+/** An attempt whose start is recorded, and that has the job's lock. The caller must release it. */
+export class ActiveAttempt {
+  readonly status = 'active'
   readonly lease: LeaseHandle
   /** 1 for the first attempt at this occurrence. */
-  readonly attempt: number
+  readonly number: number
   /** Whether an operator has asked for this attempt. */
   readonly isTriggered: boolean
   /** The current occurrence in this job's zone, or `undefined` for a rerun of an earlier one. */
@@ -51,7 +51,7 @@ export class JobClaim {
   readonly #scheduledAt: number
   readonly #client: ClientServices
   readonly #log: JobLog
-  readonly #hooks: ClaimHooks
+  readonly #hooks: AttemptHooks
   /** Set once the run has an outcome. For a failure, it resolves when callers may stop waiting. */
   #recording: Promise<void> | undefined
   #hasSucceeded = false
@@ -63,12 +63,12 @@ export class JobClaim {
     log: JobLog,
     lease: LeaseHandle,
     attempt: Attempt,
-    hooks: ClaimHooks,
+    hooks: AttemptHooks,
   ) {
     this.#client = client
     this.#log = log
     this.lease = lease
-    this.attempt = attempt.attempt
+    this.number = attempt.attempt
     this.isTriggered = attempt.triggerIds !== undefined
     this.currentAt = attempt.isRerun ? undefined : attempt.scheduledAt
     this.#scheduledAt = getOriginalAt(attempt)

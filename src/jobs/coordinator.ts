@@ -7,7 +7,7 @@
  *    the lock would make concurrent callers report a run that does not exist.
  * 2. Acquire the lock, and read the log again, because another run may have just ended.
  * 3. Record the attempt, so that it counts even if it crashes the process.
- * 4. Run the function, and check that the lock is still held (`claim.ts`).
+ * 4. Run the function, and check that the lock is still held (`attempt.ts`).
  * 5. Record the outcome, and only then release the lock.
  *
  * These seven commands take one round trip each. None can share the previous one's, because each
@@ -32,7 +32,7 @@ import type { LockClientDependencies } from '../primitives/lockable.ts'
 import { addMs, DISTANT_PAST, msBetween, type TimeoutInstant } from '../runtime/instant.ts'
 import { onAbort } from '../util/abort.ts'
 import { checkOptionalBoolean } from '../validation/validate.ts'
-import { JobClaim } from './attempt.ts'
+import { ActiveAttempt } from './attempt.ts'
 import {
   type Calendar,
   createCachedCalendar,
@@ -161,19 +161,19 @@ export class JobCoordinator {
    * @param signal - Cancels the wait.
    * @param slot - Is granted if an attempt starts. The caller must release it.
    */
-  async claim(
+  async beginAttempt(
     waitMs: number | undefined,
     signal?: AbortSignal,
     slot?: Slot,
-  ): Promise<JobClaim | JobSkip> {
-    let outcome: JobClaim | JobSkip | undefined
+  ): Promise<ActiveAttempt | JobSkip> {
+    let outcome: ActiveAttempt | JobSkip | undefined
     try {
       const deadline = addMs(this.#client.timing.timeouts.now(), waitMs ?? 0)
       const until = waitMs === undefined ? undefined : deadline
       const retry = { until, signal: signal ?? this.#stopping.signal }
-      return (outcome = await this.#claimOrSkip({ deadline, signal, retry, slot }))
+      return (outcome = await this.#beginOrSkip({ deadline, signal, retry, slot }))
     } finally {
-      if (outcome?.status !== 'claimed') this.reporter.emit('skipped')
+      if (outcome?.status !== 'active') this.reporter.emit('skipped')
     }
   }
 
@@ -183,7 +183,7 @@ export class JobCoordinator {
     this.#stopping = new AbortController()
   }
 
-  async #claimOrSkip(limit: WaitLimit): Promise<JobClaim | JobSkip> {
+  async #beginOrSkip(limit: WaitLimit): Promise<ActiveAttempt | JobSkip> {
     let state = await this.#readAfterImminentOccurrence(limit)
     while (RUN_RULES.selectDue(state) !== undefined) {
       const lease = await this.#acquireWithin(state, limit)
@@ -196,7 +196,7 @@ export class JobCoordinator {
       }
       if (lease) {
         const outcome = await this.#beginIfDue(lease, limit, RUN_RULES)
-        if (outcome instanceof JobClaim) return outcome
+        if (outcome instanceof ActiveAttempt) return outcome
         state = outcome
         continue
       }
@@ -271,11 +271,14 @@ export class JobCoordinator {
    *
    * @returns `'busy'` if another caller has the lock.
    */
-  async tryClaim(state: JobState, rules: AttemptRules): Promise<JobClaim | 'busy' | 'not-due'> {
+  async tryBeginAttempt(
+    state: JobState,
+    rules: AttemptRules,
+  ): Promise<ActiveAttempt | 'busy' | 'not-due'> {
     const lease = await this.#acquire(state, 0)
     if (!lease) return 'busy'
     const outcome = await this.#beginIfDue(lease, NO_WAIT, rules)
-    return outcome instanceof JobClaim ? outcome : 'not-due'
+    return outcome instanceof ActiveAttempt ? outcome : 'not-due'
   }
 
   /** Returns the holder of the job's lock, and reports it if its run is overdue. */
@@ -346,7 +349,7 @@ export class JobCoordinator {
     lease: LeaseHandle,
     limit: WaitLimit,
     rules: AttemptRules,
-  ): Promise<JobClaim | JobState> {
+  ): Promise<ActiveAttempt | JobState> {
     let state: JobState
     try {
       state = await this.read(limit)
@@ -375,7 +378,7 @@ export class JobCoordinator {
     state: JobState,
     limit: WaitLimit,
     attempt: Attempt,
-  ): Promise<JobClaim> {
+  ): Promise<ActiveAttempt> {
     const { reporter } = this
     const { period } = state
     const start = this.#createRecord({ type: 'started', ...attempt })
@@ -395,7 +398,7 @@ export class JobCoordinator {
       record: this.#createRecord(outcome),
       discardObsolete: () => this.#log.discard([...selectObsolete(state, outcome), start.stored]),
     })
-    return new JobClaim(this.#client, this.#log, lease, attempt, {
+    return new ActiveAttempt(this.#client, this.#log, lease, attempt, {
       prepareSuccess: () => finish({ type: 'succeeded', ...attempt }),
       prepareFailure: (thrown, interruption) => {
         const error = toStoredError(thrown, this.#storesErrorMessage)

@@ -8,7 +8,7 @@
  * | `cron.ts`        | the occurrences of a schedule                           |
  * | `zones.ts`       | which of them are the same in two time zones            |
  * | `slots.ts`       | how many attempts a client makes at once                |
- * | `claim.ts`       | the outcome of one attempt                              |
+ * | `attempt.ts`     | the outcome of one attempt                              |
  * | `log.ts`         | the records on the server, which `records.ts` defines   |
  * | `history.ts`     | what those records mean                                 |
  * | `reporter.ts`    | events and warnings                                     |
@@ -35,7 +35,7 @@ import { parseDuration } from '../validation/duration.ts'
 import { checkNotGenerator, finishWork } from '../validation/unfinished-work.ts'
 import { warnIfWaitInSeconds } from '../validation/unit-warning.ts'
 import { checkOptionNames } from '../validation/validate.ts'
-import type { JobClaim } from './attempt.ts'
+import type { ActiveAttempt } from './attempt.ts'
 import { JobCoordinator } from './coordinator.ts'
 import { JobScheduler, parseStartOptions } from './scheduler.ts'
 import { Slot } from './slots.ts'
@@ -62,7 +62,7 @@ export function createJob<T>(
   })
   const callsInProgress = new Set<Promise<unknown>>()
 
-  async function claimAndRun(runOptions: JobRunOptions = {}): Promise<JobResult<T>> {
+  async function beginAndRun(runOptions: JobRunOptions = {}): Promise<JobResult<T>> {
     checkArguments(arguments, ['options'], "run({ wait: '10s' })")
     checkOptionNames(runOptions, RUN_OPTION_NAMES)
     const wait = runOptions.wait ?? undefined
@@ -72,8 +72,8 @@ export function createJob<T>(
     const isNested = getEnclosingLocksOfClient(client).some(({ lease }) => leasesOfRuns.has(lease))
     const slot = isNested ? undefined : new Slot(client)
     try {
-      const claim = await coordinator.claim(waitMs, undefined, slot)
-      return claim.status === 'claimed' ? await runClaimed(client, claim, fn) : claim
+      const attempt = await coordinator.beginAttempt(waitMs, undefined, slot)
+      return attempt.status === 'active' ? await runAttempt(client, attempt, fn) : attempt
     } finally {
       slot?.release()
     }
@@ -84,13 +84,13 @@ export function createJob<T>(
       checkArguments(arguments, ['options'], 'start({ attempts: 3, onError })')
       const policy = parseStartOptions(startOptions)
       if (client.shutdown.isClosed) throw new ClosedError(name)
-      const runClaim = (claim: JobClaim): Promise<JobResult<T>> =>
-        runClaimed(client, claim, fn, true)
+      const runScheduled = (attempt: ActiveAttempt): Promise<JobResult<T>> =>
+        runAttempt(client, attempt, fn, true)
       scheduler = replaceTask(client, {
         kind: 'job',
         name,
         start: (predecessor) =>
-          new JobScheduler(client, coordinator, policy, runClaim, predecessor),
+          new JobScheduler(client, coordinator, policy, runScheduled, predecessor),
       })
       return job
     },
@@ -106,7 +106,7 @@ export function createJob<T>(
       while (callsInProgress.size > 0) await Promise.allSettled(callsInProgress)
     },
     run(...args) {
-      const call = claimAndRun(...args)
+      const call = beginAndRun(...args)
       callsInProgress.add(call)
       return call.finally(() => callsInProgress.delete(call))
     },
@@ -115,13 +115,13 @@ export function createJob<T>(
 }
 
 /** @param isFailureLogged - Whether the caller logs a rejection, and names a lost lease there. */
-async function runClaimed<T>(
+async function runAttempt<T>(
   client: ClientServices,
-  claim: JobClaim,
+  attempt: ActiveAttempt,
   fn: (context: JobContext) => T | Promise<T>,
   isFailureLogged = false,
 ): Promise<JobResult<T>> {
-  const { lease, attempt, isTriggered } = claim
+  const { lease, isTriggered } = attempt
   leasesOfRuns.add(lease)
   const stopWatchingExit = lease.addInternalListener('exiting', () =>
     client.log.warn(
@@ -135,24 +135,25 @@ async function runClaimed<T>(
   // A function that hangs ends only after its lock is free, whose next holder would presume a crash.
   const stopWatchingLoss = lease.addInternalListener(
     'lost',
-    () => void claim.recordFailure(lease.loss, lease.signal),
+    () => void attempt.recordFailure(lease.loss, lease.signal),
   )
   let returned: { readonly result: T } | undefined
   let endsWithCommit = false
   let result: JobResult<T> | undefined
   let finishing: Promise<JobResult<T>> | undefined
   const finish = async (value: T): Promise<JobResult<T>> => {
-    result = { status: 'ran', scheduledAt: claim.scheduledAt, value }
+    result = { status: 'ran', scheduledAt: attempt.scheduledAt, value }
     // Without this, a shutdown during a server restart would let another replica repeat the run.
     client.shutdown.extendGracePeriod(Promise.allSettled([running]))
-    const problem = await claim.recordSuccess(claim.captureEnd())
+    const problem = await attempt.recordSuccess(attempt.captureEnd())
     // Synchronous, because many programs call `process.exit` as soon as the job has ended.
     if (problem) client.log.warnSync('JOB_COMPLETION_UNCONFIRMED', problem)
     return result
   }
   const work = async (): Promise<JobResult<T>> => {
-    const { scheduledAt } = claim
-    const value = await fn({ scheduledAt, attempt, isTriggered, signal: lease.signal, lease })
+    const { scheduledAt, number } = attempt
+    const { signal } = lease
+    const value = await fn({ scheduledAt, attempt: number, isTriggered, signal, lease })
     const unfinished = finishWork(lease.name, value)
     if (unfinished) await unfinished
     returned = { result: value }
@@ -171,7 +172,7 @@ async function runClaimed<T>(
   const recordAndRethrow = async (error: unknown): Promise<never> => {
     // The next holder of the lock would take an attempt without an outcome for a crash. The record
     // reads the signal before the abort, which would make the error look like an interruption.
-    const recording = claim.recordFailure(error, lease.signal)
+    const recording = attempt.recordFailure(error, lease.signal)
     abortRemainingWork(lease, error)
     await recording
     throw error
@@ -187,7 +188,7 @@ async function runClaimed<T>(
   } catch (error) {
     // With a short `grace`, a lost lease rejects `running` before the outcome is decided.
     const success = await finishing?.catch(() => undefined)
-    const lateLoss = claim.describeLateLoss()
+    const lateLoss = attempt.describeLateLoss()
     // A lease that expired after the function had returned has still covered the whole run.
     if (success && !lateLoss) return success
     if (result && endsWithCommit && lease.loss) {
@@ -199,7 +200,7 @@ async function runClaimed<T>(
       return success
     }
     // The function has outlived its lease, or has never started.
-    await claim.recordFailure(error, lease.signal)
+    await attempt.recordFailure(error, lease.signal)
     throw returned && error instanceof LeaseLostError ? error.withOutcome(returned) : error
   }
 }

@@ -98,11 +98,11 @@ test('the signal of the CLI ends the wait of an early trigger', async () => {
   const schedule = { cron: '@hourly', timeZone: 'UTC' }
   const job = new JobCoordinator(getDependencies(locks), 'report', schedule, () => {})
   const controller = new AbortController()
-  const claim = trackOutcome(job.claim(undefined, controller.signal))
+  const attempt = trackOutcome(job.beginAttempt(undefined, controller.signal))
   await time.flush()
   controller.abort('SIGTERM')
   await time.flush()
-  expect(claim.error).toBe('SIGTERM')
+  expect(attempt.error).toBe('SIGTERM')
 })
 
 test('a skip says whether the job is running or done, by whom and since when', async () => {

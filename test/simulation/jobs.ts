@@ -157,7 +157,7 @@ function repeatsSuccess(
 }
 
 const COORDINATOR = 'jobs/coordinator.ts'
-const CLAIM = 'jobs/attempt.ts'
+const ATTEMPT = 'jobs/attempt.ts'
 
 export const jobMutants: readonly Mutant[] = [
   {
@@ -177,7 +177,7 @@ export const jobMutants: readonly Mutant[] = [
     description: 'a job releases its lock before it writes the record',
     patches: [
       {
-        file: CLAIM,
+        file: ATTEMPT,
         find: 'const problem = await this.#write(',
         replace: 'await lease.release()\n    const problem = await this.#write(',
       },
@@ -188,7 +188,7 @@ export const jobMutants: readonly Mutant[] = [
     name: 'job-assumes-record',
     description: 'a job reports a success although the write of its record has failed',
     patches: [
-      { file: CLAIM, find: 'if (isPermanentError(cause, true)) return reason', replace: 'break' },
+      { file: ATTEMPT, find: 'if (isPermanentError(cause, true)) return reason', replace: 'break' },
     ],
     maxSeeds: 600,
     firstSeed: 240,

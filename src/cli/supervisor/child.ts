@@ -9,7 +9,7 @@ import type { ChildProcess, SpawnOptions } from 'node:child_process'
 import { closeSync, openSync } from 'node:fs'
 import type { Lease } from '../../core/lease/lease.ts'
 import { getErrorCode, getErrorMessage } from '../../errors/error-info.ts'
-import type { JobClaim } from '../../jobs/attempt.ts'
+import type { ActiveAttempt } from '../../jobs/attempt.ts'
 import { IS_WINDOWS } from '../../runtime/platform.ts'
 import { tryReadProc } from '../../runtime/procfs.ts'
 import { EXIT_CODE, ExitError, type ExitStatus } from '../exit.ts'
@@ -44,7 +44,7 @@ export class ChildCommand {
   /**
    * Spawns the command.
    *
-   * @param claim - The occurrence and the attempt, if the command is a job.
+   * @param attempt - The occurrence and the attempt, if the command is a job.
    * @param lockLivenessHandle - With the `file:` backend, the socket by which other clients tell
    *   that the holder is alive. The command inherits it, so that the lock stays held even if both
    *   the supervisor and the watchdog are killed.
@@ -53,7 +53,7 @@ export class ChildCommand {
   constructor(
     { command, inheritedFds, spawn }: Pick<Task, 'command' | 'inheritedFds' | 'spawn'>,
     lease: Lease,
-    claim: JobClaim | undefined,
+    attempt: ActiveAttempt | undefined,
     lockLivenessHandle: number | string | undefined,
     onSpawn: (identity: ProcessIdentity) => void,
   ) {
@@ -69,9 +69,9 @@ export class ChildCommand {
         HOLDFAST_MODE: lease.mode,
         HOLDFAST_FENCING_TOKEN: String(lease.fencingToken),
         // `undefined` removes the values of an enclosing job, which do not belong to this lock.
-        HOLDFAST_SCHEDULED_AT: claim?.scheduledAt.toISOString(),
-        HOLDFAST_ATTEMPT: claim?.attempt.toString(),
-        HOLDFAST_TRIGGERED: claim?.isTriggered ? '1' : undefined,
+        HOLDFAST_SCHEDULED_AT: attempt?.scheduledAt.toISOString(),
+        HOLDFAST_ATTEMPT: attempt?.number.toString(),
+        HOLDFAST_TRIGGERED: attempt?.isTriggered ? '1' : undefined,
       },
       stdio: Array.from(
         { length: Math.max(DESCENDANT_MARKER_FD + 1, ...inheritedFds) + 1 },

@@ -7,7 +7,7 @@ import { setTimeout as sleep } from 'node:timers/promises'
 import type { LeaseHandle } from '../../core/lease/lease-handle.ts'
 import type { Lease } from '../../core/lease/lease.ts'
 import { getErrorCode, getErrorMessage } from '../../errors/error-info.ts'
-import type { JobClaim } from '../../jobs/attempt.ts'
+import type { ActiveAttempt } from '../../jobs/attempt.ts'
 import { selectLeaseClocks } from '../../runtime/lease-clock.ts'
 import { readMachineClockMs } from '../../runtime/runtime.ts'
 import { subscribe } from '../../telemetry/subscribe.ts'
@@ -45,10 +45,10 @@ const FAILURE_BY_EXIT_CODE: Partial<Record<number, string>> = {
 /** How long the record of a run may fail without a message, which cron would mail. */
 const RECORD_NOTICE_DELAY_MS = 1000
 
-/** The lease under which a command runs. `claim` is set if the command is a job. */
+/** The lease under which a command runs. `attempt` is set if the command is a job. */
 export interface Grant {
   readonly lease: Lease
-  readonly claim?: JobClaim
+  readonly attempt?: ActiveAttempt
 }
 
 /**
@@ -71,26 +71,26 @@ export async function runUnderLock(
   const waitOutRecentPause = startPauseDetector()
   const watchdog = new WatchdogClient(backend)
   let lease: LeaseHandle | undefined
-  let claim: JobClaim | undefined
+  let attempt: ActiveAttempt | undefined
   try {
     const grant = await acquire().finally(stopProgress)
     lease = grant.lease as LeaseHandle
     // The exit code and its message report a loss.
     lease.setLossReporter(undefined)
-    claim = grant.claim
+    attempt = grant.attempt
     logAcquired(lease, `, supervisor pid ${process.pid}`)
     await flushLog(LOG_FLUSH_MS)
     await waitOutRecentPause()
-    return await superviseCommand(task, lease, claim, watchdog)
+    return await superviseCommand(task, lease, attempt, watchdog)
   } catch (error) {
     if (signalHandler.abortSignal.aborted && error === signalHandler.abortSignal.reason) {
       const signal = error as NodeJS.Signals
-      await recordFailure(task, claim, signal)
+      await recordFailure(task, attempt, signal)
       return { signal }
     }
     await recordFailure(
       task,
-      claim,
+      attempt,
       FAILURE_BY_EXIT_CODE[getExitCode(error)] ?? 'SUPERVISOR_FAILED',
     )
     if (getErrorCode(error) !== 'LEASE_LOST') throw error
@@ -107,7 +107,7 @@ export async function runUnderLock(
 async function superviseCommand(
   task: Task,
   lease: LeaseHandle,
-  claim: JobClaim | undefined,
+  attempt: ActiveAttempt | undefined,
   watchdog: WatchdogClient,
 ): Promise<ExitStatus> {
   const { lockName, stopSignal, signalHandler, ttlMs, maxHoldMs } = task
@@ -180,7 +180,7 @@ async function superviseCommand(
     if (received !== 'SIGCONT' || !killTimer.isTerminationDue)
       child.forwardSignal(received, wasBroadcast)
   })
-  const child = new ChildCommand(task, lease, claim, watchdog.lockLivenessHandle, (identity) =>
+  const child = new ChildCommand(task, lease, attempt, watchdog.lockLivenessHandle, (identity) =>
     watchdog.update({ child: identity }),
   )
   killTimer.schedule()
@@ -234,25 +234,25 @@ async function superviseCommand(
       // Descendants get the same grace period as the command. The kill timer then kills the rest.
       await signalHandler.enterCleanupAndAwait(waitForTreeExit(child))
       await child.tree.kill()
-      if (claim) logJobFailure(claim, status, 'it was terminated', logUnlessQuiet)
+      if (attempt) logJobFailure(attempt, status, 'it was terminated', logUnlessQuiet)
       const reason = isMaxHoldFirst
         ? maxHoldReason
         : `the lease on "${lockName}" was not renewed in time`
       const message = `${getLeaseLossMessage(lease) ?? reason}; the command was terminated`
-      await recordFailure(task, claim, isMaxHoldFirst && !lease.loss ? 'MAX_HOLD' : 'LEASE_LOST')
+      await recordFailure(task, attempt, isMaxHoldFirst && !lease.loss ? 'MAX_HOLD' : 'LEASE_LOST')
       throw new ExitError(EXIT_CODE.leaseLost, message)
     }
     stopSupervising()
-    const finalStatus = claim ? await finishJob(task, claim, status, getSentSignal) : status
+    const finalStatus = attempt ? await finishJob(task, attempt, status, getSentSignal) : status
     const outcome = await signalHandler.enterCleanupAndAwait(lease.release())
-    const lateLoss = claim?.describeLateLoss()
+    const lateLoss = attempt?.describeLateLoss()
     if (lateLoss) {
       logInfo(lateLoss)
       return finalStatus
     }
     // Check for a lost lease again, because the reply to the release may be the first sign of it. A
     // lease that expired while a job's record was being written has still covered the whole run.
-    if (lease.loss && !(claim && lease.loss.reason === 'expired'))
+    if (lease.loss && !(attempt && lease.loss.reason === 'expired'))
       throw lostBeforeEndError(lockName)
     const event = { type: 'lock.released', ...eventFields, outcome }
     const consequence = task.backend.policy?.detectsProcessExit
@@ -277,20 +277,20 @@ async function superviseCommand(
  */
 async function finishJob(
   task: Task,
-  claim: JobClaim,
+  attempt: ActiveAttempt,
   status: ExitStatus,
   getSentSignal: () => NodeJS.Signals | undefined,
 ): Promise<ExitStatus> {
   const { lockName, signalHandler } = task
   const hasExitedWithZero = 'code' in status && status.code === 0
-  const end = claim.captureEnd()
+  const end = attempt.captureEnd()
   await waitForPendingSignals()
   // A signal that was sent after the command exited has interrupted its descendants.
   const sentSignal = getSentSignal()
   if (sentSignal) {
     // Many programs exit with 0 after a graceful shutdown, although their work is incomplete.
-    logJobFailure(claim, status, `it was interrupted by ${sentSignal}`)
-    await recordFailure(task, claim, signalHandler.terminationSignal ?? 'RELEASE_REQUESTED')
+    logJobFailure(attempt, status, `it was interrupted by ${sentSignal}`)
+    await recordFailure(task, attempt, signalHandler.terminationSignal ?? 'RELEASE_REQUESTED')
     return hasExitedWithZero ? { signal: sentSignal } : status
   }
   if (!hasExitedWithZero) {
@@ -298,18 +298,18 @@ async function finishJob(
       'code' in status
         ? [`exit code ${status.code}`, `EXIT_${status.code}`]
         : [status.signal, status.signal]
-    logJobFailure(claim, status, cause)
-    await recordFailure(task, claim, code)
+    logJobFailure(attempt, status, cause)
+    await recordFailure(task, attempt, code)
     return status
   }
   let noticeAt = readMachineClockMs() + RECORD_NOTICE_DELAY_MS
   const reportWait = (reason: string): void => {
     if (readMachineClockMs() < noticeAt) return
     noticeAt = Infinity
-    const message = `"${lockName}" has succeeded; waiting to record the run, for up to ${formatElapsed(claim.lease.remainingMs)} (${reason})`
+    const message = `"${lockName}" has succeeded; waiting to record the run, for up to ${formatElapsed(attempt.lease.remainingMs)} (${reason})`
     logUnlessQuiet(message)
   }
-  const recording = claim.recordSuccess(end, reportWait).then(
+  const recording = attempt.recordSuccess(end, reportWait).then(
     (problem) => ({ problem }),
     (error: unknown) => {
       throw getErrorCode(error) === 'LEASE_LOST' ? lostBeforeEndError(lockName) : error
@@ -318,7 +318,7 @@ async function finishJob(
   const { problem } = (await signalHandler.enterCleanupAndAwait(recording)) ?? {
     problem: `"${lockName}" has succeeded, but holdfast was terminated before the server confirmed its record. It may run again for this occurrence.`,
   }
-  const eventFields = toJobEventFields(claim)
+  const eventFields = toJobEventFields(attempt)
   if (problem) logInfo(problem, { type: 'job.unconfirmed', ...eventFields })
   else
     logDebug(`recorded the success of "${lockName}"`, {
@@ -335,33 +335,33 @@ async function finishJob(
  */
 async function recordFailure(
   { signalHandler }: Task,
-  claim: JobClaim | undefined,
+  attempt: ActiveAttempt | undefined,
   code: string,
 ): Promise<void> {
-  if (claim)
-    await signalHandler.enterCleanupAndAwait(claim.recordFailure({ name: 'Command', code }))
+  if (attempt)
+    await signalHandler.enterCleanupAndAwait(attempt.recordFailure({ name: 'Command', code }))
 }
 
 /** @param log - Pass `logUnlessQuiet` if an error reports the failure too. */
 function logJobFailure(
-  claim: JobClaim,
+  attempt: ActiveAttempt,
   status: ExitStatus,
   cause: string,
   log: typeof logInfo = logInfo,
 ): void {
-  const name = claim.lease.name
+  const name = attempt.lease.name
   // A triggered run may repeat an occurrence that is done, or belong to a paused job.
-  const message = claim.isTriggered
+  const message = attempt.isTriggered
     ? `the triggered run of "${name}" has failed (${cause})`
     : `"${name}" is not done (${cause}), so the next call runs it again`
   log(message, {
     type: 'job.failed',
-    ...toJobEventFields(claim),
+    ...toJobEventFields(attempt),
     ...status,
   })
 }
 
-function toJobEventFields({ lease, scheduledAt, attempt }: JobClaim): object {
+function toJobEventFields({ lease, scheduledAt, number: attempt }: ActiveAttempt): object {
   return { name: lease.name, fencingToken: String(lease.fencingToken), scheduledAt, attempt }
 }
 
