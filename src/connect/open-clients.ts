@@ -41,7 +41,7 @@ export function countOpenClient(
   usages.set(key, usage)
   usage.openCount += 1
   // In Cloudflare Workers, a connection cannot outlive its request, so each needs its own client.
-  if (usage.openCount >= WARNING_THRESHOLD && !isWorkerd() && usage.limiter.claim(kind)) {
+  if (usage.openCount >= WARNING_THRESHOLD && !isWorkerd() && usage.limiter.reserve(kind)) {
     log.warn(
       'TOO_MANY_CLIENTS',
       `${usage.openCount} clients for ${server} are open, and each keeps its own connections or files until close(). Call connect() once, outside of request handlers, and share the client. The latest was created${formatCallers(entry)}`,

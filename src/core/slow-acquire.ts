@@ -57,7 +57,7 @@ export function watchSlowAcquire(client: ClientServices, wait: Acquisition): Tim
     // An expected wait is checked too, because its holder may be an ancestor process. A standby is
     // not: it is normal for it to wait for days, even for its parent.
     const isStandby = isBehindHolder && kind === 'election'
-    const isCheckDue = !hasSubscribers && !isStandby && limiter.claim(subject)
+    const isCheckDue = !hasSubscribers && !isStandby && limiter.reserve(subject)
     // With no event to emit, no check due and no held lock that could deadlock, do not query the
     // server. Otherwise each of many waiters would send a needless `inspect`.
     if (!hasSubscribers && !isCheckDue && !PARENT_PROCESS_LOCK && caller.heldLeases.length === 0)
@@ -77,7 +77,7 @@ export function watchSlowAcquire(client: ClientServices, wait: Acquisition): Tim
     }))
     if (hasSubscribers) return
     isStopped = deadlock !== undefined
-    if (deadlock && limiters.deadlocks.claim(deadlock.message))
+    if (deadlock && limiters.deadlocks.reserve(deadlock.message))
       client.log.warn(deadlock.code, deadlock.message, caller.stack)
     if (deadlock || !isCheckDue) return
     if (!isBehindHolder) client.log.warn('SLOW_ACQUIRE', message)

@@ -175,7 +175,7 @@ export class JobReporter {
     // An operator's clock does not decide when the job runs.
     const latest = findLatest(records, ({ type }) => type !== 'paused' && type !== 'resumed')
     const leadMs = latest ? latest.at + latest.elapsedTtlMs - now : 0
-    if (!latest || leadMs <= MAX_CLOCK_LEAD_MS || !this.#clockSkewLimiter.claim(this.#job.name))
+    if (!latest || leadMs <= MAX_CLOCK_LEAD_MS || !this.#clockSkewLimiter.reserve(this.#job.name))
       return
     this.#warn(
       'JOB_CLOCK_SKEW',

@@ -159,7 +159,7 @@ export class Log {
   warnHourly(code: string, message: string, subject = ''): void {
     const limiter = this.#limiterByCode.get(code) ?? new WarningLimiter(this.#clock)
     this.#limiterByCode.set(code, limiter)
-    if (limiter.claim(subject)) this.warn(code, message)
+    if (limiter.reserve(subject)) this.warn(code, message)
   }
 
   /** Like `warn`, but only once for each code and subject. The set of subjects must be bounded. */

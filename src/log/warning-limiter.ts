@@ -18,13 +18,13 @@ export class WarningLimiter {
   }
 
   /** Like `allows`, but also counts the warning. */
-  claim(subject: string): boolean {
+  reserve(subject: string): boolean {
     if (!this.allows(subject)) return false
     this.#warnedSubjects.add(subject)
     return true
   }
 
-  /** Takes back a claim whose warning was not logged. */
+  /** Takes back a reservation whose warning was not logged. */
   cancel(subject: string): void {
     this.#warnedSubjects.delete(subject)
   }

@@ -52,7 +52,7 @@ export const lead: CliCommand = defineCommand({
     const handleError = (error: unknown): ExitStatus => {
       if (signalHandler.terminationSignal || !shouldRetryCampaign(error, hasJoined))
         return logTransientErrorOrThrow(task, error)
-      if (limiter.claim(error.code)) logInfo(`campaigning again after an error: ${error.message}`)
+      if (limiter.reserve(error.code)) logInfo(`campaigning again after an error: ${error.message}`)
       return { code: getExitCode(error) }
     }
     try {

@@ -37,7 +37,7 @@ export class LongHoldReporter {
     const { name, label, callSite } = options
     // The source tells anonymous functions apart. It is never logged, because it may have secrets.
     const code = fn ? [fn.name, fn] : LEADING_WORD.exec(name)
-    if (!this.#limiter.claim(String(code))) return false
+    if (!this.#limiter.reserve(String(code))) return false
     const lock = label ? `"${name}" (${label})` : `"${name}"`
     const cause = fn
       ? `its function ${fn.name || '<anonymous>'} has not returned`

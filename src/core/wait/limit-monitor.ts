@@ -30,7 +30,7 @@ export class LimitMonitor {
   }
 
   /** Whether a caller that has to wait should read the holders. If so, counts that read. */
-  claimRead(request: Request, now: TimeoutInstant): boolean {
+  reserveRead(request: Request, now: TimeoutInstant): boolean {
     if (!this.#mayWarn(request)) return false
     if (now >= this.#readNamesUntil) {
       this.#readNames.clear()
@@ -47,7 +47,7 @@ export class LimitMonitor {
     const holder = decodeOwnerInfo(metadata)
     const { limit } = readPermits(holder)
     if (limit === undefined || limit === request.limit) return
-    this.#limiter.claim(request.name)
+    this.#limiter.reserve(request.name)
     this.#log.warn(
       'SEMAPHORE_LIMIT_MISMATCH',
       `the semaphore "${request.name}" has a limit of ${request.limit} here, but of ${limit} in ${formatOwner(holder) ?? 'another client'}. Unless a deploy is changing the limit, set the same one everywhere.`,
