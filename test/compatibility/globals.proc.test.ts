@@ -1,15 +1,16 @@
-/** The built package assigns only those globals that docs/process-effects.md lists. */
+/** The built package assigns only those globals that the docs list. */
 
 import { execFile } from 'node:child_process'
 import { promisify } from 'node:util'
 import { beforeAll, describe, expect, test } from 'vitest'
-import { readPage } from '../../tools/docs/pages.ts'
+import { readSnippet } from '../../tools/docs/pages.ts'
 import { BACKEND_SERVERS } from '../harness/helpers/backend-servers.ts'
 import { closeAfterTest } from '../harness/helpers/cleanup.ts'
 import { KubernetesServer } from '../harness/servers/kubernetes.ts'
 
-const PAGE = readPage('docs/process-effects.md')
-const LISTED = [...PAGE.matchAll(/`((?:globalThis|process)[.[].+?)`/g)].map(([, name]) => name)
+const LISTED = readSnippet('assigned-globals')
+  .split('\n')
+  .map((line) => line.split(' //')[0])
 
 /** Defines `findAssigned`, which also reports an assignment that has been undone. */
 const WATCH_GLOBALS = `

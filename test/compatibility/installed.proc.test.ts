@@ -21,10 +21,10 @@ import { createInterface } from 'node:readline'
 import { pathToFileURL } from 'node:url'
 import { afterAll, beforeAll, describe, expect, onTestFinished, test } from 'vitest'
 import { connect } from '../../src/index.ts'
-import { RECIPE_SERVER, readCodeBlocks } from '../../tools/docs/pages.ts'
+import { RECIPE_SERVER, readSnippet } from '../../tools/docs/pages.ts'
 import { BACKEND_SERVERS, type BackendServer } from '../harness/helpers/backend-servers.ts'
 import { closeAfterTest } from '../harness/helpers/cleanup.ts'
-import { expectOnlyOwnPath, readMounts } from '../harness/helpers/dashboard-mount.ts'
+import { expectOnlyOwnPath } from '../harness/helpers/dashboard-mount.ts'
 import { pack } from '../harness/helpers/package.ts'
 import { IS_MATRIX } from '../harness/helpers/settings.ts'
 import { freePort } from '../harness/servers/free-port.ts'
@@ -225,9 +225,11 @@ test.each([
   },
 )
 
-/** Returns the file that mounts the dashboard as docs/dashboard.md says, below `directory`. */
-function createDashboardRoute(framework: string, directory = '.'): Record<string, string> {
-  const { code, file } = readMounts()[framework]!
+/** Returns the file that mounts the dashboard as a snippet does, below `directory`. */
+function createDashboardRoute(id: string, directory = '.'): Record<string, string> {
+  const code = readSnippet(id)
+  // The snippet names its file in its first line.
+  const [, file] = /^\/\/ (\S+)\n/.exec(code)!
   return {
     [`${directory}/${file}`]: `import { connect } from 'holdfast'
       import { ui } from 'holdfast/ui'
@@ -239,33 +241,30 @@ function createDashboardRoute(framework: string, directory = '.'): Record<string
 // Each test installs hundreds of packages.
 describe.runIf(IS_MATRIX)('each in a project of its own:', { timeout: 900_000 }, () => {
   test.each(['--turbopack', '--webpack'])(
-    'next build %s, with a middleware, the dashboard, and the route and the job of docs/frameworks.md',
+    'next build %s, with a middleware, the dashboard, and the documented route and job',
     async (bundler) => {
-      const route = readCodeBlocks('docs/frameworks.md').find(({ code }) =>
-        code.includes('export async function POST'),
-      )!
-      const instrumentation = readCodeBlocks('docs/frameworks.md').find(({ code }) =>
-        code.includes('NEXT_RUNTIME'),
-      )!
-      const client = readCodeBlocks('docs/frameworks.md').find(({ code }) =>
-        code.startsWith('// locks.ts'),
-      )!
       const prefix = `${bundler}:`
       const { admin } = closeAfterTest(connect(getServerUrl('redis'), { prefix }))
       const { directory, command } = await createProject(
         'ioredis next@16 react@19 react-dom@19 typescript@5 @types/react@19 @types/node@24',
         {
           'app/layout.tsx': `export default ({ children }: { children: React.ReactNode }) => <html><body>{children}</body></html>`,
-          'instrumentation.ts': instrumentation.code.replace('./locks.js', './locks'),
+          'instrumentation.ts': readSnippet('nextjs-instrumentation').replace(
+            './locks.js',
+            './locks',
+          ),
           // With a middleware, Next.js also bundles `instrumentation.ts` for the Edge runtime.
           'middleware.ts': 'export function middleware(): void {}',
-          'locks.ts': client.code.replace(
+          'locks.ts': readSnippet('nextjs-client').replace(
             `'${RECIPE_SERVER}', {`,
             `'${getServerUrl('redis')}', { prefix: '${prefix}',`,
           ),
-          'app/orders/[id]/pay/route.ts': route.code.replace(RECIPE_SERVER, getServerUrl('redis')),
+          'app/orders/[id]/pay/route.ts': readSnippet('nextjs-route').replace(
+            RECIPE_SERVER,
+            getServerUrl('redis'),
+          ),
           'app/orders/[id]/pay/pay.js': `export const pay = (_id, _lease) => 'paid'`,
-          ...createDashboardRoute('Next.js'),
+          ...createDashboardRoute('dashboard-mount-nextjs'),
         },
       )
       await command(`next build ${bundler}`)
@@ -302,7 +301,7 @@ describe.runIf(IS_MATRIX)('each in a project of its own:', { timeout: 900_000 },
           import { sveltekit } from '@sveltejs/kit/vite'
           export default { plugins: [sveltekit({ adapter: adapter() })] }`,
         'src/app.html': '%sveltekit.head%<div>%sveltekit.body%</div>',
-        ...createDashboardRoute('SvelteKit', 'src'),
+        ...createDashboardRoute('dashboard-mount-sveltekit', 'src'),
       },
     )
     await command('vite build')

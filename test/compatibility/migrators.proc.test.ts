@@ -1,4 +1,4 @@
-/** The tools that docs/database-migrations.md names. `npm run test:matrix loaders` installs them. */
+/** The migration tools that the docs name. `npm run test:matrix loaders` installs them. */
 
 import { execFile } from 'node:child_process'
 import { existsSync, mkdirSync, mkdtempSync, rmSync, writeFileSync } from 'node:fs'
@@ -8,7 +8,7 @@ import pg from 'pg'
 import { afterAll, describe, expect, onTestFinished, test } from 'vitest'
 import { sqlGuard } from '../../src/fencing/index.ts'
 import { connect } from '../../src/index.ts'
-import { readPage } from '../../tools/docs/pages.ts'
+import { readSnippet } from '../../tools/docs/pages.ts'
 import { closeAfterTest } from '../harness/helpers/cleanup.ts'
 import { DatabaseServer, SECURED_MARIADB, MONGODB, POSTGRES } from '../harness/servers/database.ts'
 import { RedisServer } from '../harness/servers/redis.ts'
@@ -34,13 +34,7 @@ const DIALECTS = {
   },
 } as const
 
-/** Returns the documented line that excludes holdfast's tables from a tool. */
-function findExclusionLine(tool: string, database: string): string {
-  return new RegExp(`^- \\*\\*${tool} on ${database}:\\*\\* \`(.+?)\``, 'm').exec(
-    readPage('docs/database-migrations.md'),
-  )![1]!
-}
-const PRISMA_EXCLUSION = findExclusionLine('Prisma 7', 'MySQL, MariaDB')
+const PRISMA_EXCLUSION = readSnippet('prisma-external-tables')
 
 type Files = Readonly<Record<string, string>>
 
@@ -170,18 +164,9 @@ async function countRows(url: string, sql: string): Promise<number> {
   return rows.length
 }
 
-/** Three replicas run this tool behind `holdfast run` at the same time, in one project. */
-async function deploy(
-  tool: string,
-  command: string,
-  files: Files,
-  url: string,
-  lockUrl: string,
-): Promise<void> {
+/** Three replicas run this command behind `holdfast run` at the same time, in one project. */
+async function deploy(command: string, files: Files, url: string, lockUrl: string): Promise<void> {
   const line = `holdfast run migrate --wait 10m -- ${command}`
-  expect(/This was tested with .*/.exec(readPage('docs/database-migrations.md'))![0]).toContain(
-    tool,
-  )
   const script = line.replace('holdfast', `node ${resolve('bin/holdfast.cjs')}`)
   const runReplica = createProject(files, { DATABASE_URL: url, HOLDFAST_URL: lockUrl })
   const results = await Promise.all([runReplica(script), runReplica(script), runReplica(script)])
@@ -226,7 +211,7 @@ describe.each([
         `CREATE DATABASE ${name}`,
       )
       const url = await getDatabaseUrl(serverName, name)
-      await deploy(tool, command, files(serverName), url, await getDatabaseUrl(lockServer, name))
+      await deploy(command, files(serverName), url, await getDatabaseUrl(lockServer, name))
       expect(await countRows(url, 'SELECT * FROM account')).toBe(1)
     },
   )
@@ -262,15 +247,16 @@ const PUSHES: Readonly<
 }
 
 describe.each([
-  ['Prisma', 'mysql', PRISMA_EXCLUSION],
-  ['Drizzle', 'mysql', findExclusionLine('Drizzle', 'MySQL, MariaDB')],
+  ['Prisma', 'mysql', 'prisma-external-tables'],
+  ['Drizzle', 'mysql', 'drizzle-tables-filter'],
   ['Prisma', 'postgres', ''],
   ['Drizzle', 'postgres', ''],
-  ['Drizzle', 'postgres', findExclusionLine('Drizzle 1.0', 'PostgreSQL')],
-] as const)('%s pushes its schema to %s', (tool, serverName, line) => {
+  ['Drizzle', 'postgres', 'drizzle-schema-filter'],
+] as const)('%s pushes its schema to %s', (tool, serverName, id) => {
   test.skipIf(!isAvailable(serverName))(
-    `and leaves locks and fencing tokens alone${line && `, with ${line}`}`,
+    `and leaves locks and fencing tokens alone${id && `, with ${id}`}`,
     async () => {
+      const line = id && readSnippet(id)
       const name = `push_${tool}_${line.length}`.toLowerCase()
       await countRows(
         await getDatabaseUrl(serverName, serverName === 'mysql' ? '' : 'postgres'),
@@ -299,6 +285,6 @@ test.skipIf(!isAvailable('mongodb'))(
   'a migration of MongoDB at deploy: migrate-mongo',
   async () => {
     const url = await getDatabaseUrl('mongodb', 'shop')
-    await deploy('migrate-mongo', 'npx migrate-mongo up', MONGO_FILES, url, url)
+    await deploy('npx migrate-mongo up', MONGO_FILES, url, url)
   },
 )

@@ -6,13 +6,18 @@ import { RECIPE_PAGES, pages, readCodeBlocks, readPage } from '../../tools/docs/
 /** Imports and empty lines count too. */
 const MAX_OPENING_LINES = 10
 
+/** A block of `text` is no code. */
+const CODE_BLOCK = /^```((?!text)\w.*)\n([^]*?)\n```$/m
+
 /** A recipe is one whole program to copy, and a shortened version of it would be unsafe. */
 const guides = pages
   .filter((page) => !RECIPE_PAGES.includes(page))
-  .filter((page) => page.startsWith('docs/') && /^```/m.test(readPage(page)))
+  .filter((page) => page.startsWith('docs/') && CODE_BLOCK.test(readPage(page)))
 
 test.each(guides)(`%s opens with at most ${MAX_OPENING_LINES} lines of tested code`, (page) => {
-  const opening = /^```.*\n([^]*?)\n```$/m.exec(readPage(page))![1]!
-  expect(opening.split('\n').length).toBeLessThanOrEqual(MAX_OPENING_LINES)
-  expect(readCodeBlocks(page)[0]?.code, 'an excerpt cannot open a guide').toBe(opening)
+  const [, fence, opening] = CODE_BLOCK.exec(readPage(page))!
+  expect(opening!.split('\n').length).toBeLessThanOrEqual(MAX_OPENING_LINES)
+  const isTested =
+    readCodeBlocks(page).some(({ code }) => code === opening) || fence!.includes(' id=')
+  expect(isTested, 'an excerpt that no test runs cannot open a guide').toBe(true)
 })

@@ -88,7 +88,7 @@ describe.skipIf(TestDatabase.isMissing('postgres'))('on postgres', () => {
       properties: { id: { type: 'number', primary: true }, amountDue: { type: 'number' } },
     })
     const orm = await openMikroOrm(getTarget(), [invoice])
-    const guard = postgresGuard(readDocumentedAdapter<MikroManager>('orm', orm))
+    const guard = postgresGuard(readDocumentedAdapter<MikroManager>('mikro-orm-adapter', orm))
     const payAll = async (tx: MikroManager): Promise<void> => {
       for (const each of await tx.findAll(invoice)) each.amountDue = 0
     }
@@ -181,7 +181,7 @@ describe.skipIf(TestDatabase.isMissing('postgres'))('on postgres', () => {
       })
       onTestFinished(() => root.destroy())
       const knex = root.withUserParams({ tenant: 'acme' })
-      const guard = postgresGuard(readDocumentedAdapter<Knex.Transaction>('knex', knex))
+      const guard = postgresGuard(readDocumentedAdapter<Knex.Transaction>('knex-adapter', knex))
       const transact = select(guard, (fn) => knex.transaction(fn))
       await transact(async (tx) => {
         expect(tx.userParams).toMatchObject({ tenant: 'acme' })
@@ -210,7 +210,7 @@ describe.skipIf(TestDatabase.isMissing('postgres'))('on postgres', () => {
           for (const { id } of await this.find()) await this.save({ id, amountDue: 0 })
         },
       })
-      const guard = postgresGuard(readDocumentedAdapter<EntityManager>('dataSource', source))
+      const guard = postgresGuard(readDocumentedAdapter<EntityManager>('typeorm-adapter', source))
       const transact = select(guard, (fn) => source.transaction(fn))
       await transact(async (tx) => {
         expect(await tx.query(READ_TENANT)).toEqual([{ tenant: 'acme' }])
@@ -262,7 +262,9 @@ describe.skipIf(TestDatabase.isMissing('postgres'))('on postgres', () => {
       const options = { transform: postgres[name], connection: { search_path: 'acme' } }
       const client = postgres(getUrl(), options)
       onTestFinished(() => client.end({ timeout: 0 }))
-      const guard = postgresGuard(readDocumentedAdapter<postgres.TransactionSql>('client', client))
+      const guard = postgresGuard(
+        readDocumentedAdapter<postgres.TransactionSql>('postgres-js-adapter', client),
+      )
       const transact = select(guard, (fn) => client.begin(fn))
       const rows = await transact(async (tx) => [...(await tx`SELECT ${tx(column)} FROM invoice`)])
       expect(rows).toEqual([{ [column]: 30 }])
@@ -290,7 +292,7 @@ describe.skipIf(TestDatabase.isMissing('postgres'))('on postgres', () => {
     const { em, guard } = await openMikroInvoices()
     const isolationLevel = 'serializable'
     const serializable = postgresGuard<MikroManager>({
-      ...readDocumentedAdapter('orm', { em }),
+      ...readDocumentedAdapter('mikro-orm-adapter', { em }),
       transact: (fn) => em.fork().transactional(fn, { isolationLevel }),
     })
     const sql = `${READ_TENANT}, current_setting('transaction_isolation') AS level`

@@ -4,7 +4,7 @@ import { createPool, type Pool, type PoolConnection, type RowDataPacket } from '
 import { afterAll, beforeAll, describe, expect, onTestFinished, test } from 'vitest'
 import { type Holder, sqlGuard } from '../../src/fencing/index.ts'
 import type { SqlRows } from '../../src/fencing/sql.ts'
-import { readSection } from '../../tools/docs/pages.ts'
+import { readSnippet } from '../../tools/docs/pages.ts'
 import { DatabaseServer, MARIADB } from '../harness/servers/database.ts'
 import {
   type AccessResult,
@@ -223,17 +223,13 @@ describe.skipIf(DatabaseServer.isMissing(MARIADB))('MariaDB', () => {
       const [versions] = await pool.query<RowDataPacket[]>('SELECT version() AS version')
       if (product === 'MariaDB' && !String(versions[0]!['version']).includes('MariaDB'))
         return skip('MySQL does not have this setting')
-      const section = readSection(
-        'docs/fencing-other-stores.md',
-        'Idle transactions on MySQL and MariaDB',
-      )
-      const [, statement] = new RegExp(`^- \\*\\*${product}:\\*\\* \`(.+?)\``, 'm').exec(section)!
+      const statement = readSnippet(`${product.toLowerCase()}-idle-timeout`)
       const idle = await pool.getConnection()
       onTestFinished(() => idle.destroy())
       await idle.beginTransaction()
       await guard.check({ prefix: '', name: product, fencingToken: 2n }, queryWith(idle))
       // Set last, so that the timeout cannot elapse before the check on a busy machine.
-      await idle.query(statement!.replace('30', '1'))
+      await idle.query(statement.replace('30', '1'))
       // The lower token passes only if the idle transaction was rolled back.
       await transaction((next) =>
         guard.check({ prefix: '', name: product, fencingToken: 1n }, queryWith(next)),

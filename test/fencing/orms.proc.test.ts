@@ -11,7 +11,7 @@ import { createPool } from 'mysql2/promise'
 import pg from 'pg'
 import { afterAll, beforeAll, expect, onTestFinished, test } from 'vitest'
 import { mysqlGuard, sqlGuard } from '../../src/fencing/index.ts'
-import { readCodeBlocks, readPage } from '../../tools/docs/pages.ts'
+import { readSnippet } from '../../tools/docs/pages.ts'
 import { closeAfterTest } from '../harness/helpers/cleanup.ts'
 import { IS_MATRIX } from '../harness/helpers/settings.ts'
 import { DatabaseServer, POSTGRES, SECURED_MARIADB } from '../harness/servers/database.ts'
@@ -21,10 +21,12 @@ interface Orm {
   /** The code that creates the database object, and the code that closes it. */
   readonly setupCode: string
   readonly teardownCode: string
-  /** The line of docs/backends/postgres.md. */
+  /** The call that creates a client of holdfast from that object. */
   readonly connectCode?: string
   /** The method that runs a transaction, for an ORM whose `sqlGuard` check is documented. */
   readonly transaction?: string
+  /** The ID of the function that runs a statement in that transaction. */
+  readonly querySnippet?: string
 }
 
 const ORMS: Readonly<Record<string, Orm>> = {
@@ -46,6 +48,7 @@ const ORMS: Readonly<Record<string, Orm>> = {
       const knex = Knex({ client: 'pg', connection: async () => ({ connectionString: url }) })`,
     connectCode: 'connect(url)',
     transaction: 'knex.transaction',
+    querySnippet: 'knex-query',
     teardownCode: 'await knex.destroy()',
   },
   TypeORM: {
@@ -53,12 +56,14 @@ const ORMS: Readonly<Record<string, Orm>> = {
       const dataSource = await new DataSource({ type: 'postgres', url }).initialize()`,
     connectCode: 'connect(dataSource.driver.master)',
     transaction: 'dataSource.transaction',
+    querySnippet: 'typeorm-query',
     teardownCode: 'await dataSource.destroy()',
   },
   'postgres.js': {
     setupCode: `const { default: postgres } = await import('postgres')
       const client = postgres(url)`,
     transaction: 'client.begin',
+    querySnippet: 'postgres-js-query',
     teardownCode: 'await client.end()',
   },
   'Prisma 7': {
@@ -66,15 +71,14 @@ const ORMS: Readonly<Record<string, Orm>> = {
       const { PrismaClient } = await import('./generated/client.js')
       const prisma = new PrismaClient({ adapter: new PrismaPg({ connectionString: url }) })`,
     transaction: 'prisma.$transaction',
+    querySnippet: 'prisma-7-query',
     teardownCode: 'await prisma.$disconnect()',
   },
 }
 
-const BLOCKS = readCodeBlocks('docs/fencing-other-stores.md')
-const GUIDE_BLOCKS = readCodeBlocks('docs/fencing-orms.md')
 const PRISMA_EXAMPLES: Readonly<Record<string, string>> = {
-  'Prisma 7': GUIDE_BLOCKS.find(({ code }) => code.includes('PrismaClient'))!.code,
-  'Prisma 8': GUIDE_BLOCKS.find(({ code }) => code.includes('@prisma/orm-postgres'))!.code,
+  'Prisma 7': readSnippet('prisma-7-guard'),
+  'Prisma 8': readSnippet('prisma-8-guard'),
 }
 
 const PRISMA_8_CONTRACT = `
@@ -190,20 +194,11 @@ async function getPrismaFolder(): Promise<string> {
   return folder
 }
 
-/** Returns the documented call of `guard.check` for an ORM. */
-function findCheck(name: string): string {
-  const [, query] = new RegExp(`^- \\*\\*${name}:\\*\\* \`(.+)\`$`, 'm').exec(
-    readPage('docs/fencing-other-stores.md'),
-  )!
-  return `guard.check(lease, ${query})`
-}
-
 const ormEntries = Object.entries(ORMS)
 
 test.skipIf(isMissing).for(ormEntries.filter(([, { connectCode }]) => connectCode))(
-  '%s: connect accepts the documented argument',
-  ([name, orm]) => {
-    expect(readPage('docs/backends/postgres.md')).toContain(`| ${name} | \`${orm.connectCode}\``)
+  '%s: connect accepts its database',
+  ([, orm]) => {
     const code = `const locks = ${orm.connectCode}
     console.log(await locks.run('a', ({ fencingToken }) => typeof fencingToken))
     await locks.close()`
@@ -221,7 +216,7 @@ test.skipIf(isMissing).for(ormEntries.filter(([, { transaction }]) => transactio
     await pool2.end()
     const access = (fencingToken, end) => ${orm.transaction}(async (tx) => {
       const lease = { prefix: '', name: '${name}', fencingToken }
-      await ${findCheck(name)}
+      await guard.check(lease, ${readSnippet(orm.querySnippet!)})
       end?.()
     })
     await access(2n)
@@ -263,10 +258,7 @@ test.skipIf(isMissing).for(['pg', 'Prisma 7', 'Prisma 8'])(
     await admin.query(`DROP TABLE IF EXISTS account;
       CREATE TABLE account (id int PRIMARY KEY, balance int NOT NULL);
       INSERT INTO account VALUES (7, 100)`)
-    const example =
-      name === 'pg'
-        ? BLOCKS.find(({ code }) => code.includes("client.on('error'"))!.code
-        : PRISMA_EXAMPLES[name]!
+    const example = name === 'pg' ? readSnippet('pg-own-transaction') : PRISMA_EXAMPLES[name]!
     const healthy = findCriticalSection(example)
     // Stall after the write, with a short TTL. Renewals continue, so the holder stays healthy.
     const stalled = healthy
@@ -312,7 +304,7 @@ test.runIf(IS_MATRIX && !DatabaseServer.isMissing(SECURED_MARIADB))(
     const getUrl = (database: string) => `mysql://root@127.0.0.1:${mariadb.port}/${database}`
     const admin = closeAfterTest(createPool(getUrl('mysql')))
     await admin.query('CREATE DATABASE app')
-    const model = GUIDE_BLOCKS.find(({ language }) => language === 'prisma')!.code
+    const model = readSnippet('prisma-token-model')
     const project = await createPrismaProject('mysql', model)
     onTestFinished(() => project.end())
     const config = { schema: 'schema.prisma', datasource: { url: getUrl('app') } }

@@ -3,7 +3,7 @@
 import { Redis } from 'ioredis'
 import { afterEach, describe, expect, onTestFinished, test } from 'vitest'
 import { redisGuard } from '../../src/fencing/index.ts'
-import { readPage } from '../../tools/docs/pages.ts'
+import { readAclRules } from '../harness/helpers/acl-rules.ts'
 import { closeAfterFile } from '../harness/helpers/cleanup.ts'
 import { startOrSkipFile } from '../harness/helpers/installed-server.ts'
 import { TcpProxy } from '../harness/proxies/tcp-proxy.ts'
@@ -78,9 +78,6 @@ test('a guard without tokenTtl removes the expiry that an earlier guard has set'
 })
 
 test('the documented permissions suffice', async () => {
-  const permissions = /`(\+evalsha [+\w ]+)`/
-    .exec(readPage('docs/fencing-other-stores.md'))![1]!
-    .split(' ')
   await admin.call(
     'ACL',
     'SETUSER',
@@ -90,7 +87,7 @@ test('the documented permissions suffice', async () => {
     '~holdfast:fencing:*',
     '~own',
     '-@all',
-    ...permissions,
+    ...readAclRules('redis-guard-acl'),
     '+get',
     '+set',
   )

@@ -687,7 +687,9 @@ for (const dialect of ['postgres', 'mysql'] as const)
           const dataSource = await new DataSource({ type: dialect, url: getUrl() }).initialize()
           onTestFinished(() => dataSource.destroy())
           dataSource.subscribers.push(subscriber)
-          const guard = createGuard(readDocumentedAdapter<EntityManager>('dataSource', dataSource))
+          const guard = createGuard(
+            readDocumentedAdapter<EntityManager>('typeorm-adapter', dataSource),
+          )
           await expect(
             guard.transaction(holder(1n), (tx) => tx.query('INSERT INTO writes VALUES (1)')),
           ).rejects.toMatchObject({
@@ -708,7 +710,7 @@ for (const dialect of ['postgres', 'mysql'] as const)
           row.balance -= 1
         }
         const orm = await openMikroOrm({ dialect, url: getUrl(), poolSize: 1 }, [account])
-        const adapter = readDocumentedAdapter<mikroOrm.EntityManager>('orm', orm)
+        const adapter = readDocumentedAdapter<mikroOrm.EntityManager>('mikro-orm-adapter', orm)
         const unflushed = createGuard({ ...adapter, flush: async () => {} })
         await expect(unflushed.transaction(holder(1n), withdraw)).rejects.toMatchObject(
           FAILED_AFTER_COMMIT,

@@ -4,14 +4,12 @@ import { stripTypeScriptTypes } from 'node:module'
 import { runInThisContext } from 'node:vm'
 import { expect, test } from 'vitest'
 import type { ConnectOptions, JobContext } from '../../src/index.ts'
-import { readCodeBlocks } from '../../tools/docs/pages.ts'
+import { readSnippet } from '../../tools/docs/pages.ts'
 import type { Process } from '../harness/helpers/world.ts'
 import { createCluster } from './cluster.ts'
 import { MINUTE, sleep } from './helpers.ts'
 
-const { code } = readCodeBlocks('docs/job-schedules.md').find((block) =>
-  block.code.includes('sync('),
-)!
+const code = readSnippet('tenant-jobs')
 const recipe = runInThisContext(
   `(connect, bill, console) => { ${stripTypeScriptTypes(code.replace(/^import .*/, ''))}; return sync }`,
 ) as (...dependencies: unknown[]) => (zones: Map<string, string>) => Promise<unknown>

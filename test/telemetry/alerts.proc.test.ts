@@ -1,8 +1,9 @@
 import { spawnSync } from 'node:child_process'
-import { mkdtempSync, readFileSync, rmSync, writeFileSync } from 'node:fs'
+import { mkdtempSync, rmSync, writeFileSync } from 'node:fs'
 import { tmpdir } from 'node:os'
 import { join, resolve } from 'node:path'
 import { expect, onTestFinished, test } from 'vitest'
+import { readSnippet } from '../../tools/docs/pages.ts'
 
 const isPromtoolMissing = spawnSync('promtool', ['--version']).error !== undefined
 
@@ -18,8 +19,7 @@ test.skipIf(isPromtoolMissing)('the alerts fire when they should, and at no othe
 test.skipIf(isPromtoolMissing)("the guide's rules fire once an election and a job are gone", () => {
   const directory = mkdtempSync(join(tmpdir(), 'holdfast-alerts-'))
   onTestFinished(() => rmSync(directory, { recursive: true }))
-  const [, rules] = /```yaml\n(.*?)```/s.exec(readFileSync('docs/monitoring.md', 'utf8'))!
-  writeFileSync(join(directory, 'required.yml'), rules!)
+  writeFileSync(join(directory, 'required.yml'), readSnippet('required-alerts'))
 
   // Production has an outage from minute 10 to 60, and loses its replicas in minute 80.
   const inputs = {

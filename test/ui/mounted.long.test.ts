@@ -14,8 +14,9 @@ import { Hono } from 'hono'
 import { expect, onTestFinished, test } from 'vitest'
 import { connect } from '../../src/index.ts'
 import { type Dashboard, ui } from '../../src/ui/index.ts'
+import { pages, readPage, readSnippet } from '../../tools/docs/pages.ts'
 import { closeAfterTest } from '../harness/helpers/cleanup.ts'
-import { expectOnlyOwnPath, readMounts } from '../harness/helpers/dashboard-mount.ts'
+import { expectOnlyOwnPath } from '../harness/helpers/dashboard-mount.ts'
 
 interface HttpResponse {
   readonly status: number
@@ -59,14 +60,14 @@ async function requestHttp2(server: Server, method: string, path: string): Promi
   return { status: headers[':status'], text }
 }
 
-/** Runs the line of docs/dashboard.md for a framework. */
+/** Runs the documented mount of a framework. */
 function mount<App>(framework: string, app: App, dashboard: Dashboard): App {
-  compileFunction(readMounts()[framework]!.code, ['app', 'dashboard'])(app, dashboard)
+  compileFunction(readSnippet(`dashboard-mount-${framework}`), ['app', 'dashboard'])(app, dashboard)
   return app
 }
 
 function serveWithExpress(dashboard: Dashboard): Server {
-  return createServer(mount('Express', express().use(express.json()), dashboard))
+  return createServer(mount('express', express().use(express.json()), dashboard))
 }
 
 async function serveWithNest(dashboard: Dashboard): Promise<Server> {
@@ -74,12 +75,12 @@ async function serveWithNest(dashboard: Dashboard): Promise<Server> {
   class AppModule {}
   Module({})(AppModule)
   const app = await NestFactory.create(AppModule, { logger: false })
-  await mount('NestJS', app, dashboard).init()
+  await mount('express', app, dashboard).init()
   return app.getHttpServer()
 }
 
 function serveWithHono(dashboard: Dashboard): Server {
-  const { fetch } = mount('Hono', new Hono(), dashboard)
+  const { fetch } = mount('hono', new Hono(), dashboard)
   return createAdaptorServer({ fetch, overrideGlobalObjects: false })
 }
 
@@ -87,14 +88,14 @@ async function serveWithFastify(dashboard: Dashboard): Promise<Server> {
   // Fastify 4 has this setting by default.
   const routerOptions = { caseSensitive: true, useSemicolonDelimiter: true }
   const app = Fastify({ routerOptions })
-  mount('Fastify', app, dashboard)
+  mount('fastify', app, dashboard)
   await app.ready()
   return app.server
 }
 
 async function serveWithFastifyHttp2(dashboard: Dashboard): Promise<Server> {
   const app = Fastify({ http2: true })
-  mount('Fastify', app, dashboard)
+  mount('fastify', app, dashboard)
   await app.ready()
   return app.server
 }
@@ -152,9 +153,12 @@ test.each(Object.entries(SERVERS))('in %s, it answers only at its own path', asy
 })
 
 test('each documented mount has a test', () => {
-  // These two need a build, so test/compatibility/installed.proc.test.ts has their tests.
-  const tested = [...Object.keys(SERVERS), 'Next.js', 'SvelteKit']
-  expect(Object.keys(readMounts()).sort()).toEqual(tested.sort())
+  // The last two need a build, so test/compatibility/installed.proc.test.ts has their tests.
+  const tested = ['express', 'fastify', 'hono', 'nextjs', 'sveltekit']
+  const documented = pages.flatMap(
+    (page) => readPage(page).match(/(?<= id=dashboard-mount-)\S+/g) ?? [],
+  )
+  expect(documented.sort()).toEqual(tested.sort())
 })
 
 test.each(['/my%20locks', '/%E9%94%81', '/a%40b.example/v1.2/~locks_-', '/.internal/a..b'])(

@@ -23,7 +23,7 @@ import { createBackendForUrl } from '../../../src/connect/connect.ts'
 import { type Backend, type LockRequest, MAX_CAPACITY } from '../../../src/contract.ts'
 import type { Lease, Locks } from '../../../src/index.ts'
 import { realRuntime } from '../../../src/runtime/runtime.ts'
-import { readPage } from '../../../tools/docs/pages.ts'
+import { readSnippet } from '../../../tools/docs/pages.ts'
 import { connect } from '../../harness/connect.ts'
 import { recordBackendEvents, bindCommands } from '../../harness/helpers/commands.ts'
 import { ETCD, versionOf } from '../../harness/servers/binaries.ts'
@@ -116,12 +116,11 @@ function filterFindings(
 }
 
 /**
- * Adds the user, role and permissions of docs/backends/etcd.md, and enables authentication.
+ * Adds the documented user, role and permissions, and enables authentication.
  * `certificates` are arguments of `etcdctl`.
  */
 async function addUsers(etcd: Etcd, certificates: readonly string[] = []): Promise<void> {
-  const page = /```sh\n(etcdctl role add[^`]+)```/.exec(readPage('docs/backends/etcd.md'))![1]!
-  const lines = page.trim().replaceAll('etcdctl ', '').split('\n')
+  const lines = readSnippet('etcd-role').replaceAll('etcdctl ', '').split('\n')
   for (const line of [...lines, 'user add root:secret', 'user grant-role root root', 'auth enable'])
     await etcd.etcdctl([...certificates, ...line.split(' ')])
 }

@@ -25,7 +25,7 @@ import {
 import { createKubernetesStore } from '../../../src/backends/kubernetes/store.ts'
 import { connect, type Locks } from '../../../src/entry-points/kubernetes.ts'
 import { createBackend, type Store } from '../../../src/entry-points/store.ts'
-import { readCodeBlocks } from '../../../tools/docs/pages.ts'
+import { readSnippet } from '../../../tools/docs/pages.ts'
 import {
   createRealTimeFixture,
   describeConformance,
@@ -46,7 +46,6 @@ import {
 type Account = Pick<KubernetesAccount, 'namespace' | 'token'>
 
 const DAY_SECONDS = 86_400
-const DOCUMENTED_BLOCKS = readCodeBlocks('docs/backends/kubernetes.md')
 const SERVICE_ACCOUNT_DIRECTORY = '/var/run/secrets/kubernetes.io/serviceaccount'
 
 const isMissing = KubernetesServer.isMissing()
@@ -74,8 +73,8 @@ describe.skipIf(isMissing).concurrent('kubernetes', () => {
       copyFileSync(server.caFile, join(directory, 'ca.crt'))
       writeFileSync(join(directory, 'namespace'), namespace)
       writeFileSync(join(directory, 'token'), token)
-      const examples = DOCUMENTED_BLOCKS.filter(({ language }) => language === 'ts').map(
-        ({ code }, index) => writeExample(directory, index, code),
+      const examples = ['kubernetes-in-pod', 'kubernetes-kubeconfig'].map((id, index) =>
+        writeExample(directory, index, readSnippet(id)),
       )
       // The program does not close its client, which must not keep the process alive.
       const pod = startPod(
@@ -789,8 +788,7 @@ async function grantAllVerbs(account: KubernetesAccount, missingVerb: string): P
 async function applyDocumentedManifests(
   namespaces: Readonly<Record<'pod' | 'locks', string>>,
 ): Promise<KubernetesAccount> {
-  const { code } = DOCUMENTED_BLOCKS.find(({ language }) => language === 'yaml')!
-  const yaml = code.replaceAll(
+  const yaml = readSnippet('kubernetes-role').replaceAll(
     /\S+ # of the (pod|locks)$/gm,
     (_, owner: 'pod' | 'locks') => namespaces[owner],
   )

@@ -15,7 +15,7 @@ import {
 import { afterAll, beforeAll, describe, expect, onTestFinished, test } from 'vitest'
 import { formatCreateTable } from '../../../src/backends/mysql/table.ts'
 import type { Locks } from '../../../src/index.ts'
-import { readCodeBlocks } from '../../../tools/docs/pages.ts'
+import { readSnippet } from '../../../tools/docs/pages.ts'
 import { connect } from '../../harness/connect.ts'
 import { closeAfterTest } from '../../harness/helpers/cleanup.ts'
 import { CliProcess } from '../../harness/helpers/cli.ts'
@@ -72,10 +72,7 @@ describe.skipIf(isMissing)('mysql', () => {
   test('locks work in a database of their own, created as documented', async () => {
     const locksUrl = `${url.slice(0, url.lastIndexOf('/'))}/locks`
     await expect(connectLocks(locksUrl).tryAcquire('a')).rejects.toThrow('create the database')
-    const { code } = readCodeBlocks('docs/backends/mysql.md').find(
-      ({ language }) => language === 'mysql',
-    )!
-    for (const line of code.split('\n')) await admin.query(line)
+    for (const line of readSnippet('mysql-database').split('\n')) await admin.query(line)
     expect(await connectLocks(locksUrl).run('a', () => 'ran')).toBe('ran')
   })
 

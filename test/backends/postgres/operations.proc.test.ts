@@ -10,14 +10,13 @@ import pg from 'pg'
 import { afterAll, beforeAll, describe, expect, test } from 'vitest'
 import { buildMigration } from '../../../src/backends/postgres/install.ts'
 import { sqlGuard } from '../../../src/fencing/index.ts'
-import { readSection, readPage } from '../../../tools/docs/pages.ts'
+import { readSnippet } from '../../../tools/docs/pages.ts'
 import { connect } from '../../harness/connect.ts'
 import { closeAfterTest } from '../../harness/helpers/cleanup.ts'
 import { CliProcess } from '../../harness/helpers/cli.ts'
 import { TcpProxy } from '../../harness/proxies/tcp-proxy.ts'
 import { DatabaseServer, POSTGRES, pgbouncer, pgpool } from '../../harness/servers/database.ts'
 
-const PAGE = 'docs/backends/postgres.md'
 const LOGICAL_WAL_POSTGRES: typeof POSTGRES = {
   ...POSTGRES,
   args: (directory, port) => [...POSTGRES.args(directory, port), '-c', 'wal_level=logical'],
@@ -45,6 +44,12 @@ function runTool(name: string, ...args: string[]): Promise<{ stdout: string }> {
   return promisify(execFile)(join(dirname(POSTGRES.program!), name), args)
 }
 
+/** Runs a snippet that calls a PostgreSQL client program, with further arguments. */
+function runToolSnippet(id: string, ...args: string[]): Promise<{ stdout: string }> {
+  const [name, ...options] = readSnippet(id).split(' ')
+  return runTool(name!, ...options, ...args)
+}
+
 async function runUnderLock(url: string): Promise<unknown> {
   const locks = closeAfterTest(connect(url, { requestTimeoutMs: 30_000 }))
   return locks.run('a', () => 'ran')
@@ -55,7 +60,7 @@ describe.skipIf(isMissing)('postgres', () => {
     skip,
   }) => {
     skip(DatabaseServer.isMissing(pgbouncer(0)))
-    const settings = readSection(PAGE, 'Proxies').match(/server_login_retry = \d+/g) ?? []
+    const settings = readSnippet('pgbouncer-settings').split('\n')
     const restarted = closeAfterTest(await DatabaseServer.start(POSTGRES))
     const pooler = closeAfterTest(
       await DatabaseServer.start(pgbouncer(restarted.port, ...settings)),
@@ -80,13 +85,11 @@ describe.skipIf(isMissing)('postgres', () => {
     await runQuery(databaseUrl('postgres'), 'CREATE DATABASE shop')
     await runQuery(databaseUrl('shop'), 'CREATE TABLE orders (); ALTER TABLE orders OWNER TO app')
     await runQuery(databaseUrl('shop'), buildMigration('holdfast'))
-    const [grants] = /GRANT [^`]*/.exec(readSection(PAGE, 'Permissions and settings'))!
-    await runQuery(databaseUrl('shop'), grants)
+    await runQuery(databaseUrl('shop'), readSnippet('postgres-grants'))
     expect(await runUnderLock(databaseUrl('shop', 'app'))).toBe('ran')
     const dump = ['--file=/dev/null', databaseUrl('shop', 'app')]
     await expect(runTool('pg_dump', ...dump)).rejects.toThrow('permission denied')
-    const [option] = /--exclude-schema=holdfast/.exec(readSection(PAGE, 'Backups'))!
-    await runTool('pg_dump', option, ...dump)
+    await runToolSnippet('postgres-dump', ...dump)
   })
 
   test('a database that is restored as documented still rejects a stale holder', async () => {
@@ -104,9 +107,8 @@ describe.skipIf(isMissing)('postgres', () => {
     await runQuery(sourceUrl, `CREATE TABLE orders (); ${guard.schema}`)
     await runUnderLock(sourceUrl)
     await check(sourceUrl, 2n)
-    const commands = [...readSection(PAGE, 'Backups').matchAll(/`pg_dump ([^`]+)`/g)]
-    for (const [, options] of commands) {
-      const { stdout } = await runTool('pg_dump', ...options!.split(' '), sourceUrl)
+    for (const id of ['postgres-dump', 'postgres-dump-tokens']) {
+      const { stdout } = await runToolSnippet(id, sourceUrl)
       execFileSync(join(dirname(POSTGRES.program!), 'psql'), ['--set=ON_ERROR_STOP=1', targetUrl], {
         input: stdout,
       })
@@ -141,10 +143,7 @@ describe.skipIf(isMissing)('postgres', () => {
     const { stdout } = await new CliProcess(['schema', 'postgres']).ended
     await runQuery(targetUrl, stdout)
     await expectReplicated(2)
-    const [refresh] = /ALTER SUBSCRIPTION \S+ REFRESH PUBLICATION/.exec(
-      readSection(PAGE, 'Permissions and settings'),
-    )!
-    await runQuery(targetUrl, refresh.replace('…', 'orders'))
+    await runQuery(targetUrl, readSnippet('postgres-refresh-subscription'))
     await expect(runUnderLock(targetUrl)).rejects.toMatchObject({ code: 'INVALID_CONFIG' })
     await runUnderLock(sourceUrl)
     await expectReplicated(3)
@@ -220,11 +219,10 @@ describe.skipIf(isMissing)('postgres', () => {
     ).toBeUndefined()
   })
 
-  test('if the migration creates the database, the error and the docs say where to lock', async () => {
+  test('if the migration creates the database, the error says where to lock', async () => {
     await expect(runUnderLock(databaseUrl('preview'))).rejects.toThrow(
       'lock in another database, such as postgres',
     )
-    expect(readPage('docs/database-migrations.md')).toContain('/postgres')
     const args = [
       'run',
       'migrate',

@@ -5,7 +5,6 @@
 
 import { execFile } from 'node:child_process'
 import { once } from 'node:events'
-import { readFileSync } from 'node:fs'
 import { type AddressInfo, connect as connectTo, createServer } from 'node:net'
 import { inspect, promisify } from 'node:util'
 import { Redis } from 'ioredis'
@@ -13,6 +12,7 @@ import { beforeEach, expect, onTestFinished, test } from 'vitest'
 import { createBackendForUrl } from '../../../src/connect/connect.ts'
 import type { Lease, Locks } from '../../../src/index.ts'
 import { connect } from '../../harness/connect.ts'
+import { readAclRules } from '../../harness/helpers/acl-rules.ts'
 import { closeAfterTest } from '../../harness/helpers/cleanup.ts'
 import { recordBackendEvents } from '../../harness/helpers/commands.ts'
 import { DAILY } from '../../harness/helpers/jobs.ts'
@@ -209,11 +209,7 @@ test('inspecting one name does not scan the keyspace', async () => {
 })
 
 /** The permissions that the docs list. */
-const PERMISSIONS = [
-  ...readFileSync(new URL('../../../docs/backends/redis.md', import.meta.url), 'utf8').matchAll(
-    /^ACL SETUSER holdfast (.*)$/gm,
-  ),
-].flatMap(([, rules]) => rules!.split(' '))
+const PERMISSIONS = readAclRules('redis-acl')
 
 test('a user without permission for INFO can lock, and diagnose says what it did not check', async () => {
   await admin.call(

@@ -18,8 +18,8 @@ import type { Backend } from '../../../src/contract.ts'
 import { BackendError } from '../../../src/errors/errors.ts'
 import type { Locks } from '../../../src/index.ts'
 import { SimulatedTime } from '../../../src/testing/simulated.ts'
-import { readPage } from '../../../tools/docs/pages.ts'
 import { connect } from '../../harness/connect.ts'
+import { readAclRules } from '../../harness/helpers/acl-rules.ts'
 import { closeAfterFile, closeAfterTest } from '../../harness/helpers/cleanup.ts'
 import { createServerClock } from '../../harness/helpers/conformance/skip-time.ts'
 import {
@@ -283,10 +283,7 @@ test.each(['ioredis', 'node-redis'])(
 )
 
 test('the documented permissions suffice on a cluster, also during a migration', async () => {
-  const page = readPage('docs/backends/redis.md')
-  const permissions = [/^ACL SETUSER holdfast (.*)$/gm, /`([^`]+)` for Redis Cluster/g]
-    .flatMap((pattern) => [...page.matchAll(pattern)])
-    .flatMap(([, rules]) => rules!.split(' '))
+  const permissions = ['redis-acl', 'redis-cluster-acl'].flatMap(readAclRules)
   for (const { port } of cluster.servers)
     await closeAfterTest(new Redis(port)).call(
       'ACL',

@@ -9,8 +9,8 @@ import { createClientForLocation } from '../../../src/backends/redis/topology/co
 import { parseRedisUrl } from '../../../src/backends/redis/url.ts'
 import { createSharedRequest } from '../../../src/command.ts'
 import type { NewServerEvent } from '../../../src/contract.ts'
-import { readPage } from '../../../tools/docs/pages.ts'
 import { connect } from '../../harness/connect.ts'
+import { readAclRules } from '../../harness/helpers/acl-rules.ts'
 import { closeAfterTest } from '../../harness/helpers/cleanup.ts'
 import { TcpProxy } from '../../harness/proxies/tcp-proxy.ts'
 import { filterAclRules, IS_BEFORE_REDIS_7 } from '../../harness/servers/redis-compat.ts'
@@ -173,8 +173,7 @@ test.skipIf(IS_BEFORE_REDIS_7)('a new client sees that a snapshot was just loade
 })
 
 describe('a restricted user', () => {
-  const documented = [...readPage('docs/backends/redis.md').matchAll(/^ACL SETUSER \w+ (.+)/gm)]
-  const rules = filterAclRules(documented.flatMap(([, each]) => each!.split(' ')))
+  const rules = filterAclRules(readAclRules('redis-acl'))
   const openAs = async (server: RedisServer, ...more: string[]) => {
     await sendCommand(server.port, 'ACL', 'SETUSER', 'holdfast', ...rules, ...more)
     return open(server.url.replace('//', '//holdfast:secret@'))

@@ -1,4 +1,4 @@
-/** Tests the statements of docs/fencing-operations.md that prune the table of fencing tokens. */
+/** Tests the documented statements that prune the table of fencing tokens. */
 
 import { expect, test } from 'vitest'
 import {
@@ -7,11 +7,10 @@ import {
   type SqlQuery,
   type SqlRows,
 } from '../../../src/fencing/index.ts'
-import { readSection } from '../../../tools/docs/pages.ts'
+import { readSnippet } from '../../../tools/docs/pages.ts'
 
 export function readPruneStatement(dialect: SqlDialect): string {
-  const section = readSection('docs/fencing-operations.md', 'Pruning the table of fencing tokens')
-  return new RegExp(`^- \\*\\*${dialect}:\\*\\* \`(.+)\`$`, 'm').exec(section)![1]!
+  return readSnippet(`prune-tokens-${dialect}`)
 }
 
 /** @param query - Runs one statement, and commits it. */

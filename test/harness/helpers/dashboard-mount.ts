@@ -1,28 +1,9 @@
-/** Checks that a dashboard which is mounted as in docs/dashboard.md answers only at its own path. */
+/** Checks that a dashboard which is mounted as documented answers only at its own path. */
 
 import { once } from 'node:events'
-import { readFileSync } from 'node:fs'
 import { request } from 'node:http'
 import { expect } from 'vitest'
 import { CHANGE_REQUEST } from '../../../src/ui/api-types.ts'
-
-interface Mount {
-  readonly code: string
-  /** The file that contains the code, if the framework routes by file name. */
-  readonly file: string | undefined
-}
-
-/** Returns the documented mounts, by the name of the framework. */
-export function readMounts(): Record<string, Mount> {
-  const lines = readFileSync('docs/dashboard.md', 'utf8').matchAll(
-    /^- \*\*(.+):\*\* `([^`]+)`(?: in `([^`]+)`)?/gm,
-  )
-  return Object.fromEntries(
-    [...lines].flatMap(([, names = '', code = '', file]) =>
-      names.split(', ').map((name) => [name, { code, file }]),
-    ),
-  )
-}
 
 const READ_REQUEST = { method: 'GET', headers: {}, body: undefined }
 const OWN_PATHS = ['/admin/locks', '/admin/locks/below']

@@ -2,13 +2,14 @@
 
 import { compileFunction } from 'node:vm'
 import type { ConnectOptions } from '../../../src/index.ts'
-import { readPage } from '../../../tools/docs/pages.ts'
+import { readSnippet } from '../../../tools/docs/pages.ts'
 
-const PAGE = 'docs/production.md'
+const ID = 'production-client'
 
 function readProductionOptions(): ConnectOptions {
-  const literal = /^export const locks = connect\(url, (\{.*?\})\)$/ms.exec(readPage(PAGE))?.[1]
-  if (literal === undefined) throw new Error(`${PAGE} no longer calls connect(url, { … })`)
+  const literal = /^export const locks = connect\(url, (\{.*?\})\)$/ms.exec(readSnippet(ID))?.[1]
+  if (literal === undefined)
+    throw new Error(`the snippet ${ID} no longer calls connect(url, { … })`)
   const { logger: _logger, ...options } = compileFunction(`return ${literal}`, ['logger'])()
   return options
 }
