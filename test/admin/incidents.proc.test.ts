@@ -4,9 +4,8 @@ import { once, setMaxListeners } from 'node:events'
 import { setTimeout as sleep } from 'node:timers/promises'
 import { afterAll, beforeAll, describe, expect, onTestFinished, test } from 'vitest'
 import { assessJob, assessLocks } from '../../src/admin/status.ts'
-import { needsAttention, type Status, STATUSES } from '../../src/admin/statuses.ts'
+import { needsAttention, type Status } from '../../src/admin/statuses.ts'
 import type { Locks } from '../../src/index.ts'
-import { readPage } from '../../tools/docs/pages.ts'
 import { connect } from '../harness/connect.ts'
 import { BACKEND_SERVERS, type BackendServer } from '../harness/helpers/backend-servers.ts'
 import { closeAfterTest } from '../harness/helpers/cleanup.ts'
@@ -14,13 +13,13 @@ import { DAILY } from '../harness/helpers/jobs.ts'
 import { PRODUCTION_OPTIONS } from '../harness/helpers/production-options.ts'
 import { until } from '../harness/helpers/until.ts'
 
-/** The section of the runbook for the incident on each name. */
-const SECTIONS = {
+/** The status of the incident on each name. */
+const INCIDENTS: Readonly<Record<string, Status>> = {
   hung: 'slow-holder',
-  overloaded: 'overloaded-lock',
+  overloaded: 'overloaded',
   left: 'deadlock',
   right: 'deadlock',
-  report: 'a-job-keeps-failing',
+  report: 'failing',
 }
 
 /** Returns the locks and jobs that need attention, as the dashboard and `ls` find them. */
@@ -28,13 +27,6 @@ async function readProblems({ admin }: Locks): Promise<{ name: string; status: S
   const locks = assessLocks(await Array.fromAsync(admin.list()))
   const jobs = (await Array.fromAsync(admin.listJobs())).map((job) => assessJob(job, locks))
   return [...locks, ...jobs].filter(({ status }) => needsAttention(status))
-}
-
-/** Whether the runbook's table leads from a status to a section. test/docs checks its links. */
-function leadsTo(status: Status, anchor: string): boolean {
-  return readPage('docs/troubleshooting.md')
-    .split('\n')
-    .some((row) => row.startsWith(`| ${STATUSES[status].label} |`) && row.includes(`(#${anchor})`))
 }
 
 describe.each(BACKEND_SERVERS.filter(([name]) => /redis|etcd|postgres/.test(name)))(
@@ -76,7 +68,7 @@ describe.each(BACKEND_SERVERS.filter(([name]) => /redis|etcd|postgres/.test(name
       expect({ problems, warnings }).toEqual({ problems: [], warnings: [] })
     })
 
-    test('each incident needs attention, and its status leads to its section of the runbook', async () => {
+    test('each incident needs attention, with a status that names its cause', async () => {
       const [one, two] = startReplicas('incidents:').replicas
       const end = new AbortController()
       const ended = once(end.signal, 'abort')
@@ -103,12 +95,12 @@ describe.each(BACKEND_SERVERS.filter(([name]) => /redis|etcd|postgres/.test(name
       one.job('report', DAILY, () => Promise.reject(new Error('no data'))).start()
       await one.admin.triggerJob('report')
 
-      const unseen = new Map(Object.entries(SECTIONS))
+      const unseen = new Map(Object.entries(INCIDENTS))
       await until(
         async () => {
           await sleep(250)
           for (const { name, status } of await readProblems(two))
-            if (leadsTo(status, unseen.get(name) ?? '')) unseen.delete(name)
+            if (status === unseen.get(name)) unseen.delete(name)
           return unseen.size === 0
         },
         () => `the incidents on ${[...unseen.keys()].join(', ')}`,

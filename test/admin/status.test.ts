@@ -1,6 +1,5 @@
 /** The status of locks, from the listing of a server, in simulated time. */
 
-import { readFileSync } from 'node:fs'
 import { expect, test } from 'vitest'
 import type { LockStatus } from '../../src/admin/admin.ts'
 import { assessJob, assessLocks } from '../../src/admin/status.ts'
@@ -9,6 +8,7 @@ import { formatAssessedLock } from '../../src/cli/format-lock.ts'
 import { decodeOwnerInfo } from '../../src/core/request/owner-metadata.ts'
 import type { Locks } from '../../src/index.ts'
 import { Timing } from '../../src/runtime/timing.ts'
+import { pages, readProse } from '../../tools/docs/pages.ts'
 import { createWorld, trackOutcome } from '../harness/helpers/world.ts'
 
 const hang = (): Promise<never> => new Promise(() => {})
@@ -272,10 +272,9 @@ test('a job whose process has crashed is not called running', async () => {
 test.for(Object.values(STATUSES).filter(({ severity }) => severity !== 'normal'))(
   'the runbook leads from the status $label to a section',
   ({ label }) => {
-    const runbook = readFileSync(new URL('../../docs/troubleshooting.md', import.meta.url), 'utf8')
-    const row = runbook.split('\n').find((line) => line.startsWith(`| ${label} |`))
-    const heading = row?.match(/\(#(.+?)\)/)?.[1]?.replaceAll('-', ' ')
-    expect(runbook.toLowerCase()).toContain(`## ${heading}\n`)
+    // test/docs/reference.test.ts checks that the links lead somewhere.
+    const rows = pages.flatMap((page) => readProse(page).split('\n'))
+    expect(rows.filter((row) => row.startsWith(`| ${label} |`)).join()).toMatch(/\]\(\S*#/)
   },
 )
 

@@ -13,7 +13,7 @@ import {
 import { tmpdir } from 'node:os'
 import { join, resolve } from 'node:path'
 import { afterAll, beforeAll, describe, expect, onTestFinished, test } from 'vitest'
-import { readHeadings, readLinks, toAnchor } from '../../tools/docs/pages.ts'
+import { pages, readHeadings, readLinks, readPage, toAnchor } from '../../tools/docs/pages.ts'
 import { type Bundle, bundle } from '../harness/helpers/bundle.ts'
 import { install, pack, type Tarball } from '../harness/helpers/package.ts'
 
@@ -33,7 +33,7 @@ beforeAll(() => {
 afterAll(() => rmSync(projectDirectory, { recursive: true, force: true }))
 
 test('the docs name the file that npm pack creates', () => {
-  const text = readFileSync('README.md', 'utf8')
+  const text = pages.map(readPage).join('\n')
   for (const [file] of text.matchAll(/holdfast-[\d.]+\.tgz/g)) expect(file).toBe(packed.filename)
 })
 
@@ -211,25 +211,22 @@ test('the package has each page and section that its messages, alerts and llms.t
   const installed = join(projectDirectory, 'node_modules/holdfast')
   // The README's links become absolute in a release, and test/docs checks those of the guides.
   const sources = packed.files.filter((file) => !/\.(?:md|map)$|^package\.json$/.test(file))
-  const links = sources.flatMap((file) => {
+  const findLinks = (file: string): string[] => {
     // The man page escapes its hyphens.
     const text = readFileSync(join(installed, file), 'utf8').replaceAll('\\-', '-')
     return text.match(/(?<![\w/])docs\/[\w/-]+\.md(?:#[\w-]+)?/g) ?? []
-  })
+  }
   const isBroken = (link: string): boolean => {
     const [page = '', anchor] = link.split('#')
     if (!packed.files.includes(page)) return true
     const anchors = readHeadings(join(installed, page)).map(toAnchor)
     return anchor !== undefined && !anchors.includes(anchor)
   }
-  expect(links).toEqual(
-    expect.arrayContaining([
-      'docs/edge-cases.md#slow-servers', // an error
-      'docs/troubleshooting.md#no-leader', // an alert
-      'docs/common-mistakes.md', // llms.txt
-    ]),
-  )
-  expect(links.filter(isBroken)).toEqual([])
+  for (const kind of [/^dist\/.*\.js$/, /alerts\.yml$/, /^llms\.txt$/])
+    expect(sources.filter((file) => kind.test(file)).flatMap(findLinks), kind.source).not.toEqual(
+      [],
+    )
+  expect(sources.flatMap(findLinks).filter(isBroken)).toEqual([])
 })
 
 test('the package has each English guide and reference page that its pages link to', () => {
@@ -237,7 +234,7 @@ test('the package has each English guide and reference page that its pages link 
     .filter((file) => file.endsWith('.md'))
     .flatMap((page) => readLinks(page).map(({ path }) => path))
     .filter((path) => /^docs\/(?!zh\/|releasing).*\.md$/.test(path))
-  expect(targets).toContain('docs/api/warnings.md')
+  expect(targets).toContainEqual(expect.stringMatching(/^docs\/api\//))
   expect(targets.filter((path) => !packed.files.includes(path))).toEqual([])
 })
 

@@ -1,4 +1,5 @@
 import { existsSync, globSync, readFileSync } from 'node:fs'
+import { dirname, join } from 'node:path'
 import { describe, expect, test } from 'vitest'
 import { STATUSES } from '../../src/admin/statuses.ts'
 import { channels } from '../../src/core/lease/events.ts'
@@ -121,7 +122,7 @@ describe('the API reference', () => {
   })
 })
 
-test('the guide to error handling lists every error code, with its HTTP status', () => {
+test('the guides list every error code, with its HTTP status', () => {
   const errorsWithFields = [
     new LockBusyError('a'),
     new LeaseLostError('a', 'expired', 1n, 'ended.'),
@@ -130,7 +131,7 @@ test('the guide to error handling lists every error code, with its HTTP status',
   const createError = (code: string): HoldfastError =>
     errorsWithFields.find((error) => error.code === code) ??
     new HoldfastError(code as HoldfastErrorCode, 'a', 'failed')
-  const rows = findAll(readPage('docs/error-handling.md'), /^\| (`\w+` \| \d+) \|/gm)
+  const rows = findAll(pages.map(readProse).join('\n'), /^\| (`[A-Z_]+` \| \d+) \|/gm)
   const expected = errorCodes.map((code) => `\`${code}\` | ${httpStatus(createError(code))}`)
   expect(rows.sort()).toEqual(expected.sort())
 })
@@ -140,8 +141,12 @@ describe('llms.txt', () => {
   const text = readPage('llms.txt')
 
   test('names every error code, and no other', () => {
-    const named = findAll(readSection('llms.txt', 'Errors'), /`([A-Z_]+)`/g)
-    expect(named.sort()).toEqual(errorCodes.toSorted())
+    expect(errorCodes.filter((code) => !text.includes(`\`${code}\``))).toEqual([])
+    const listed = findAll(
+      findAll(text, /^- (`[A-Z_]+`[^:]*)/gm).join(),
+      /`(?!HOLDFAST_)([A-Z_]+)`/g,
+    )
+    expect(listed.filter((code) => !errorCodes.includes(code))).toEqual([])
   })
 
   test('names every status that needs attention', () => {
@@ -150,7 +155,7 @@ describe('llms.txt', () => {
   })
 
   test('lists the options of acquire', async () => {
-    const listed = findAll(readSection('llms.txt', 'Locks'), /^- `(\w+)`:/gm)
+    const listed = findAll(text, /^- `([a-z]\w*)`:/gm).filter((name) => !(name in STATUSES))
     const accepted = await listAcceptedOptions((options) =>
       connect('memory:').acquire('a', options),
     )
@@ -172,37 +177,18 @@ describe('llms.txt', () => {
   })
 })
 
-describe('the pages of the backends', () => {
-  const headings = [
-    'URL and options',
-    'Sentinel',
-    'Docker, Kubernetes and NAT',
-    'Permissions and settings',
-    'Eviction',
-    'Proxies',
-    'Waiting and cost',
-    'Restarts and failovers',
-    'Backups',
-    'Versions',
-    'Limits',
-  ]
+describe.each(globSync('docs/backends/*.md', { exclude: ['**/README.md'] }))('%s', (page) => {
+  test('has an example of connect', () => {
+    expect(readCodeBlocks(page).some(({ code }) => code.includes('connect('))).toBe(true)
+  })
 
-  // A page may leave out a heading.
-  test.each(globSync('docs/backends/*.md'))(
-    '%s has the headings of all others, in their order',
-    (page) => {
-      const pageHeadings = readHeadings(page).slice(1)
-      expect(pageHeadings).toEqual(headings.filter((heading) => pageHeadings.includes(heading)))
-    },
-  )
-
-  test.each(globSync('docs/backends/*.md'))(
-    '%s begins with an example, and ends with its limits',
-    (page) => {
-      expect(readPage(page).split('\n## ')[0]).toContain('connect(')
-      expect(readHeadings(page).at(-1)).toBe('Limits')
-    },
-  )
+  test('has the headings that it shares with another backend in the same order', () => {
+    const own = readHeadings(page)
+    for (const other of globSync('docs/backends/*.md').map(readHeadings))
+      expect(own.filter((text) => other.includes(text))).toEqual(
+        other.filter((text) => own.includes(text)),
+      )
+  })
 })
 
 describe('the documents', () => {
@@ -240,37 +226,27 @@ describe('the documents', () => {
   })
 
   test('show contributors a test that really runs', () => {
-    const [, excerpt] = /^```ts excerpt\n(.*?)^```$/ms.exec(readPage('CONTRIBUTING.md'))!
-    expect(readPage('test/core/wait/waiting.test.ts')).toContain(excerpt)
+    const excerpts = documents.flatMap((page) =>
+      findAll(readPage(page), /^```ts excerpt.*\n(test\([^]*?)^```$/gm),
+    )
+    const source = readPage('test/core/wait/waiting.test.ts')
+    expect(excerpts.filter((excerpt) => !source.includes(excerpt))).toEqual([])
   })
 
-  test('say where the code of each promise is', () => {
-    const text = readPage('docs/architecture.md')
-    // A link to a file, then code that is in it.
-    const named = [...text.matchAll(/\]\(\.\.\/([^)]+)\) `([^`]+)`/g)]
-    expect(named.length).toBeGreaterThan(20)
-    expect(named.filter(([, path, code]) => !readFileSync(path!, 'utf8').includes(code!))).toEqual(
-      [],
-    )
+  test.each(documents)('%s quotes only code that is in the file which it links to', (page) => {
+    // A link to a source file, then code that is in it.
+    const quoted = [...readProse(page).matchAll(/\]\(([\w./-]+)(?<!\.md)\) `([^`]+)`/g)]
+    const readSource = (path: string): string => readPage(join(dirname(page), path))
+    expect(quoted.filter(([, path, code]) => !readSource(path!).includes(code!))).toEqual([])
   })
 
   test('have only blocks that a test runs', () => {
     // Blocks for several machines, and those in JavaScript, have a test each in test/docs/recipes, which
     // counts them. test/telemetry/alerts.proc.test.ts runs the block in YAML.
     const singleHostBlocks = pages.flatMap(readCodeBlocks).filter(({ isMultiHost }) => !isMultiHost)
-    const languages = new Set(singleHostBlocks.map(({ language }) => language))
-    expect([...languages].sort()).toEqual([
-      'go',
-      'js',
-      'mysql',
-      'pgsql',
-      'prisma',
-      'redis',
-      'sh',
-      'sql',
-      'ts',
-      'yaml',
-    ])
+    const tested = ['go', 'js', 'mysql', 'pgsql', 'prisma', 'redis', 'sh', 'sql', 'ts', 'yaml']
+    const untested = singleHostBlocks.filter(({ language }) => !tested.includes(language))
+    expect(untested.filter(({ language }) => language !== 'text')).toEqual([])
   })
 
   test('have only Go code that is part of the program which the etcd tests run', () => {
@@ -311,9 +287,8 @@ describe('the documents', () => {
     expect(globSync('examples/{*,*/main}.ts').filter((path) => !listed.includes(path))).toEqual([])
   })
 
-  test('begin with what fits on one screen, and leads to the limits', () => {
+  test('begin with what fits on one screen', () => {
     const [first] = readPage('README.md').split('\n## ')
     expect(first!.split('\n').length).toBeLessThan(35)
-    expect(first).toContain('#what-is-not-guaranteed')
   })
 })

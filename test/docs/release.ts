@@ -23,7 +23,7 @@ export function createReleaseReadme(name: string, tag: string): string {
 }
 
 function release(name: string, tag: string): void {
-  if (readPage('README.md').includes('not on npm yet'))
+  if (readPage('README.md').includes('<!-- on npm:'))
     throw new Error(
       'The README says that holdfast is not on npm yet. Run node tools/docs/first-release.mjs, and tag the new commit',
     )

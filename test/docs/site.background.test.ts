@@ -6,7 +6,7 @@ import { join } from 'node:path'
 import { gzipSync } from 'node:zlib'
 import { type Browser, chromium, type Page } from 'playwright-core'
 import { afterAll, beforeAll, describe, expect, test } from 'vitest'
-import { MAX_CODE_COLUMNS, RECIPE_PAGES } from '../../tools/docs/pages.ts'
+import { findSnippet, MAX_CODE_COLUMNS, RECIPE_PAGES } from '../../tools/docs/pages.ts'
 import {
   BROWSER_SKIP_REASON,
   hasBrowser,
@@ -70,6 +70,14 @@ const FIRST_RESULTS = {
   'client disconnect': 'frameworks',
   runbook: 'troubleshooting',
 }
+
+/** Returns the file of the site that shows a snippet. */
+const findPageWith = (id: string): string =>
+  findSnippet(id).page.replace(/^docs\/(.*)\.md$/, '$1.html')
+
+/** Any two guides with code would do. */
+const GUIDE = findPageWith('production-client')
+const OTHER_GUIDE = findPageWith('required-alerts')
 
 const isMissing = !hasBrowser()
 if (isMissing) console.warn(BROWSER_SKIP_REASON)
@@ -183,8 +191,9 @@ describe.skipIf(isMissing)('in a browser', () => {
 
     test('opens a result, and loads nothing from other hosts', async () => {
       await search('paused holder')
-      await page.getByRole('option', { name: 'A paused holder can still write' }).click()
-      await page.waitForURL('**/guarantees.html#a-paused-holder-can-still-write')
+      const target = new URL((await results().first().getAttribute('href'))!, BASE_URL)
+      await results().first().click()
+      await page.waitForURL(target.href)
       expect(foreignRequests).toEqual([])
     })
   })
@@ -239,7 +248,7 @@ describe.skipIf(isMissing)('in a browser', () => {
   ])('at %i pixels, none of these is cut off: %s', async (width, tags) => {
     await page.setViewportSize({ width, height: 844 })
     await page.route('**/*.js', (route) => route.abort())
-    await page.goto(`${BASE_URL}fencing-tokens.html`)
+    await page.goto(BASE_URL + GUIDE)
     const cutOff: string[] = []
     for (const file of pages) {
       const html = readFileSync(join(SITE_DIR, file), 'utf8')
@@ -248,7 +257,7 @@ describe.skipIf(isMissing)('in a browser', () => {
       cutOff.push(...(await findCutOff(tags)).map((text) => `${file}: ${text}`))
     }
     // A reader's font may be wider than this browser's, and a scroll bar takes two columns.
-    await showBody('fencing-tokens.html')
+    await showBody(GUIDE)
     const longLine = 'x'.repeat(MAX_CODE_COLUMNS + 4)
     await page.evaluate(`document.querySelector('pre code').textContent = '${longLine}'`)
     cutOff.push(...(await findCutOff('pre')))
@@ -276,7 +285,7 @@ describe.skipIf(isMissing)('in a browser', () => {
     await page.setViewportSize({ width: 390, height: 844 })
     // The text is there without them.
     await page.route('**/*.js', (route) => route.abort())
-    await page.goto(`${BASE_URL}fencing-tokens.html`)
+    await page.goto(BASE_URL + GUIDE)
     problems.push(...(await findAccessibilityViolations(page)))
     for (const file of pages) {
       await showBody(file)
@@ -297,7 +306,7 @@ describe.skipIf(isMissing)('in a browser', () => {
     await page.setViewportSize({ width: 1280, height: 720 })
     for (const colorScheme of ['light', 'dark'] as const) {
       await page.emulateMedia({ colorScheme })
-      for (const file of ['fencing-tokens.html', 'monitoring.html', 'examples/cron.ts.html']) {
+      for (const file of [GUIDE, OTHER_GUIDE, 'examples/cron.ts.html']) {
         await page.goto(BASE_URL + file)
         problems.push(...(await findAccessibilityViolations(page)))
       }

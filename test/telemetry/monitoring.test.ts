@@ -6,6 +6,7 @@ import { expect, onTestFinished, test, vi } from 'vitest'
 import { BackendError } from '../../src/errors/errors.ts'
 import { realRuntime } from '../../src/runtime/runtime.ts'
 import { instrument } from '../../src/telemetry/prometheus.ts'
+import { pages, readHeadings, readProse, toAnchor } from '../../tools/docs/pages.ts'
 import { createWorld, trackOutcome } from '../harness/helpers/world.ts'
 
 interface Dashboard {
@@ -145,17 +146,12 @@ test('the panels of waits and holds leave out elections, and replicas that did n
   expect(selectors.find((text) => text.includes('_count'))).toContain('outcome!~"acquired|busy"')
 })
 
-test.each(alertNames)(
-  '%s links to a section of the runbook, and is in the table of incidents',
-  (name) => {
-    const rule = rules.split('- alert: ').find((text) => text.startsWith(`${name}\n`))!
-    const anchors = findAll(read('docs/troubleshooting.md'), /^#+ (.*)/gm).map((heading) =>
-      heading.toLowerCase().replaceAll(' ', '-'),
-    )
-    expect(anchors).toContain(/runbook_url: 'docs\/troubleshooting\.md#(.*)'/.exec(rule)?.[1])
-    expect(read('docs/monitoring.md')).toMatch(new RegExp(`^\\|.*\`${name}\``, 'm'))
-  },
-)
+test.each(alertNames)('%s links to a section of the runbook, and is documented', (name) => {
+  const rule = rules.split('- alert: ').find((text) => text.startsWith(`${name}\n`))!
+  const [, page, anchor] = /runbook_url: '(.+)#(.+)'/.exec(rule)!
+  expect(readHeadings(page!).map(toAnchor)).toContain(anchor)
+  expect(pages.some((each) => readProse(each).includes(`\`${name}\``))).toBe(true)
+})
 
 test('each alert is tested beside a healthy environment, and in healthy events', () => {
   const cases = ruleTests.split('- name: ')
