@@ -8,6 +8,7 @@ import { join } from 'node:path'
 import { promisify } from 'node:util'
 import { MongoClient } from 'mongodb'
 import { describe, expect, onTestFinished, test } from 'vitest'
+import { createMongoBackend } from '../../../src/backends/mongodb/index.ts'
 import type { Locks } from '../../../src/index.ts'
 import { connect } from '../../harness/connect.ts'
 import { closeAfterTest } from '../../harness/helpers/cleanup.ts'
@@ -231,9 +232,11 @@ test.skipIf(DatabaseServer.isMissing(MONGODB_MEMBER))(
       [0, 1].map(() => startServer({ ...MONGODB_MEMBER, args })),
     )
     await initiateReplicaSet(first!.port, second!.port)
-    const locks = connectLocks(
-      `mongodb://127.0.0.1:${first!.port},127.0.0.1:${second!.port}/shop?replicaSet=rs0`,
-    )
+    const url = `mongodb://127.0.0.1:${first!.port},127.0.0.1:${second!.port}/shop?replicaSet=rs0`
+    // The server waits 4 s for a majority. No timer of the client ends within the test, so none can
+    // come first. write-concern.test.ts checks their order for equal timeouts.
+    const backend = closeAfterTest(createMongoBackend(url, 20_000))
+    const locks = closeAfterTest(connect(backend, { requestTimeoutMs: 3_600_000, ttl: '1h' }))
     await locks.run('a', { wait: '1m' }, () => {})
     const [lease, forceReleased] = [await locks.acquire('b'), await locks.acquire('c')]
     const { token } = await locks.acquire('d', { detached: true, ttl: '1m' })
