@@ -15,10 +15,11 @@ import { afterAll, beforeAll, expect, onTestFinished, test } from 'vitest'
 import { connect } from '../../src/index.ts'
 import {
   type CodeBlock,
+  findSnippet,
   pages,
   readCodeBlocks,
   readPage,
-  RECIPE_PAGES,
+  readSnippet,
   RECIPE_SERVER,
 } from '../../tools/docs/pages.ts'
 import { closeAfterTest } from '../harness/helpers/cleanup.ts'
@@ -44,24 +45,41 @@ const HIDDEN_DECLARATIONS: Record<string, string> = {
   lead: `const lead = async (term: { signal: AbortSignal }): Promise<void> => { if (!term.signal.aborted) await new Promise((done) => setTimeout(done, 200)) }`,
 }
 
-/**
- * Prisma needs a generated client, so test/fencing/orms.proc.test.ts compiles and runs its snippet.
- */
-const blocks = [...pages, 'llms.txt']
-  .flatMap(readCodeBlocks)
-  .filter(({ code }) => !code.includes(`from '@prisma/`))
+/** Selects blocks by ID, and throws if an ID is gone, so that no block loses its exception. */
+function hasId(...ids: string[]): (block: CodeBlock) => boolean {
+  for (const id of ids) findSnippet(id)
+  return ({ id }) => id !== undefined && ids.includes(id)
+}
+
+/** Prisma needs a generated client, so test/fencing/orms.proc.test.ts compiles and runs these. */
+const needsPrisma = hasId('prisma-7-guard', 'prisma-8-guard')
+const hasOwnTest = hasId(
+  // The test of the two terminals, below.
+  'tutorial-program',
+  'tutorial-holder',
+  'tutorial-waiter',
+  // recipes/one-machine.proc.test.ts
+  'agent-commands',
+  'settings-file',
+  'token-refresh-cli',
+  // The tests of the installation and of the demo.
+  'readme-install',
+  'tutorial-install',
+  'readme-demo',
+)
+/** These would run the tests again, or publish something. */
+const mustNotRun = hasId('readme-tests', 'release-filter-history', 'release-create-repository')
+const PUBLISHING_COMMAND = /\b(?:gh |git push|npm publish)/
+
+const blocks = [...pages, 'llms.txt'].flatMap(readCodeBlocks).filter((block) => !needsPrisma(block))
 const getBlocks = (language: string): CodeBlock[] =>
   blocks.filter((block) => block.language === language)
-/**
- * The program of the first steps, and the commands of its two terminals: one test runs all three.
- */
-const twoTerminalBlocks = blocks.filter(
-  ({ page, code }) => page === 'docs/getting-started.md' && /working|^node work|^npx/.test(code),
-)
 /** Snippets that run by themselves. Recipes for several machines run in test/docs/recipes. */
 const getRunnableBlocks = (language: string): CodeBlock[] =>
-  getBlocks(language).filter((block) => !block.isMultiHost && !twoTerminalBlocks.includes(block))
-const jsBlocks = getRunnableBlocks('js').filter(({ page }) => !RECIPE_PAGES.includes(page))
+  getBlocks(language).filter(
+    (block) => !block.isMultiHost && !hasOwnTest(block) && !mustNotRun(block),
+  )
+const jsBlocks = getRunnableBlocks('js')
 const toTestCase = (block: CodeBlock): [string, CodeBlock] => [`${block.page}:${block.line}`, block]
 const examples = globSync('examples/*.ts').map((path) => basename(path))
 
@@ -174,7 +192,7 @@ test.for([...getRunnableBlocks('ts'), ...jsBlocks].map(toTestCase))(
   },
 )
 
-test.for(getBlocks('sql').map(toTestCase))('%s runs', ([, block]) => {
+test.for(getRunnableBlocks('sql').map(toTestCase))('%s runs', ([, block]) => {
   const database = closeAfterTest(new DatabaseSync(':memory:'))
   expect(() => database.exec(block.code)).not.toThrow()
 })
@@ -220,28 +238,14 @@ test.for(getBlocks('redis').map(toTestCase))(
   },
 )
 
-test.for(
-  getRunnableBlocks('sh')
-    // The installation and the demo have their own tests, this is one of the tests that `npm test`
-    // stands for, and no test may publish anything.
-    .filter(
-      ({ page, code }) =>
-        page !== 'docs/releasing.md' &&
-        !/npm (?:pack|test|run demo|install (?:holdfast|git\+))/.test(code),
-    )
-    .map(toTestCase),
-)('%s runs', async ([, { code }]) => {
+test.for(getRunnableBlocks('sh').map(toTestCase))('%s runs', async ([, { code }]) => {
+  expect(code, 'add the ID of this block to mustNotRun').not.toMatch(PUBLISHING_COMMAND)
   const { stdout, code: exitCode } = await runShell(withTestServers(code), createRunDirectory())
   expect(exitCode).toBe(0)
   for (const [, text] of code.matchAll(/echo "([\w ]+)"/g)) expect(stdout).toContain(text)
 })
 
 test('the two terminals of the first steps: the second says who holds, and goes on when the first is killed', async () => {
-  const [work, first, second] = twoTerminalBlocks
-  expect([first?.code, second?.code]).toEqual([
-    'node work.mjs',
-    'npx holdfast run demo --url file: -- echo "my turn"',
-  ])
   const cwd = createRunDirectory()
   // The reader has set no variable. The preload moves the default directory into `cwd`.
   const env = {
@@ -250,10 +254,10 @@ test('the two terminals of the first steps: the second says who holds, and goes 
     NODE_OPTIONS: `--require=${resolve('test/docs/recipes/helpers/simulate-host.cjs')}`,
   }
   const locks = closeAfterTest(connect(`file:${join(cwd, '.local/state/holdfast')}`))
-  writeFileSync(join(cwd, 'work.mjs'), work!.code)
-  const holderProcess = startShell(first!.code, cwd, env)
+  writeFileSync(join(cwd, 'work.mjs'), readSnippet('tutorial-program'))
+  const holderProcess = startShell(readSnippet('tutorial-holder'), cwd, env)
   await until(async () => (await locks.admin.inspect('demo'))?.holders.length === 1)
-  const waiterProcess = startShell(second!.code, cwd, env)
+  const waiterProcess = startShell(readSnippet('tutorial-waiter'), cwd, env)
   let stderr = ''
   waiterProcess.stderr.on('data', (text: Buffer) => (stderr += String(text)))
   await until(() => /holdfast: .*\n/.test(stderr))

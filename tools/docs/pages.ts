@@ -10,7 +10,7 @@ export interface CodeBlock {
   readonly language: string
   /** What follows `id=` on its fence. Tests find a block by it, so pages can be rewritten freely. */
   readonly id: string | undefined
-  /** Whether the block is tagged `hosts`: a multi-machine recipe that test/docs/recipes runs. */
+  /** Whether the block is tagged `hosts`: it cannot run alone, so a test runs it by its ID. */
   readonly isMultiHost: boolean
   readonly code: string
 }
@@ -83,6 +83,11 @@ export function readCodeBlocks(page: string): CodeBlock[] {
   return readTaggedBlocks(page).filter(
     ({ tags }) => !tags.includes('excerpt') && !tags.includes('worker'),
   )
+}
+
+/** Returns the blocks that show a part of a file, and so cannot run by themselves. */
+export function readExcerpts(page: string): CodeBlock[] {
+  return readTaggedBlocks(page).filter(({ tags }) => tags.includes('excerpt'))
 }
 
 /** The pages whose blocks can have an ID. The Chinese pages repeat the IDs of the English ones. */

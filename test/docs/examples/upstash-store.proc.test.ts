@@ -97,7 +97,7 @@ test('the store shares no locks with a redis: URL', async () => {
 
 test('the errors lead from the client to the store, and from the store to its import', () => {
   for (const connectTo of [main.connect, connect])
-    expect(() => connectTo(createClient() as never)).toThrow('docs/upstash.md')
+    expect(() => connectTo(createClient() as never)).toThrow(/Upstash.*docs\/[\w/-]+\.md/i)
   expect(() => main.connect(createStore() as never)).toThrow("connect from 'holdfast/store'")
 })
 

@@ -1,13 +1,12 @@
-/** Runs both halves of the examples in docs/common-mistakes.md, on simulated time. */
+/** Runs both halves of each snippet that shows a common mistake, on simulated time. */
 
 import { expect, test } from 'vitest'
 import { connect } from '../../../src/index.ts'
 import { memoryBackend, simulatedTime } from '../../../src/testing/index.ts'
-import { readCodeBlocks } from '../../../tools/docs/pages.ts'
+import { readSnippet } from '../../../tools/docs/pages.ts'
 import { runModule } from './helpers/run-module.ts'
 
 const DAY_MS = 86_400_000
-const blocks = readCodeBlocks('docs/common-mistakes.md').filter(({ isMultiHost }) => isMultiHost)
 
 function createWorld() {
   const time = simulatedTime()
@@ -37,14 +36,14 @@ function createWorld() {
 /** Runs one half of an example, and returns whether it did what its author intended. */
 type Check = (code: string, world: ReturnType<typeof createWorld>) => Promise<boolean>
 
-/** The checks, by a text that their example contains. */
+/** The checks, by the ID of their snippet. */
 const CHECKS: Readonly<Record<string, Check>> = {
-  async forEach(code, { locks, work, finishWork }) {
+  async 'mistake-unawaited-work'(code, { locks, work, finishWork }) {
     void runModule(code, { locks, save: work, cart: {}, items: [1, 2] })
     return (await finishWork()).isLocked
   },
 
-  async 'app.use'(code, { locks, work, finishWork }) {
+  async 'mistake-middleware'(code, { locks, work, finishWork }) {
     const handlers: ((request: object, response: object, next: () => void) => unknown)[] = []
     const add = (...args: unknown[]) => handlers.push(args.at(-1) as (typeof handlers)[number])
     await runModule(code, { locks, pay: work, app: { use: add, post: add } })
@@ -54,7 +53,7 @@ const CHECKS: Readonly<Record<string, Check>> = {
     return (await finishWork()).isLocked
   },
 
-  async detached(code, { time, locks, other }) {
+  async 'mistake-cooldown'(code, { time, locks, other }) {
     let sentCount = 0
     for (const script of [locks, other]) {
       await time.runUntilSettled(runModule(code, { locks: script, send: () => (sentCount += 1) }))
@@ -63,7 +62,7 @@ const CHECKS: Readonly<Record<string, Check>> = {
     return sentCount === 1
   },
 
-  async 'cron.schedule'(code, { time, locks, other }) {
+  async 'mistake-cron-tick'(code, { time, locks, other }) {
     let reportCount = 0
     const ticks: (() => Promise<unknown>)[] = []
     const cron = { schedule: (_cron: string, tick: () => Promise<unknown>) => ticks.push(tick) }
@@ -74,14 +73,14 @@ const CHECKS: Readonly<Record<string, Check>> = {
     return reportCount === 1
   },
 
-  async '@daily'(code, { time, locks }) {
+  async 'mistake-unstarted-job'(code, { time, locks }) {
     let reportCount = 0
     await runModule(code, { locks, makeReport: () => (reportCount += 1) })
     await time.advance(DAY_MS + 1000)
     return reportCount > 0
   },
 
-  async setInterval(code, { time, locks }) {
+  async 'mistake-leader-timer'(code, { time, locks }) {
     const timers = new Set<() => void>()
     let pollCount = 0
     await runModule(code, {
@@ -104,13 +103,8 @@ const CHECKS: Readonly<Record<string, Check>> = {
   },
 }
 
-test('each example has a check', () => {
-  expect(blocks).toHaveLength(Object.keys(CHECKS).length)
-})
-
-test.each(Object.entries(CHECKS))('only the right half of "%s" works', async (text, check) => {
-  const example = blocks.find(({ code }) => code.includes(text))
-  const [wrong = '', right = ''] = example?.code.split('// Right\n') ?? []
+test.each(Object.entries(CHECKS))('only the right half of %s works', async (id, check) => {
+  const [wrong = '', right = ''] = readSnippet(id).split(/^\/\/ Right\b.*\n/m)
   expect(await check(wrong, createWorld())).toBe(false)
   expect(await check(right, createWorld())).toBe(true)
 })

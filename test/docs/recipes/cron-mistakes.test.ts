@@ -1,8 +1,7 @@
-/** Checks the expressions in "Common mistakes" of docs/job-schedules.md. */
+/** Checks cron expressions that are easy to get wrong, and their corrections. */
 
 import { expect, test } from 'vitest'
 import { createCalendar } from '../../../src/jobs/cron.ts'
-import { readPage } from '../../../tools/docs/pages.ts'
 
 /** Lists the first three occurrences of 2027, which starts on a Friday. */
 function listOccurrences(cron: string): string {
@@ -19,7 +18,6 @@ test.for<[cron: string, occurrences: string]>([
   ['0 3 1-7 * +1', '01-04T03:00 02-01T03:00 03-01T03:00'],
   ['*/35 * * * *', '01-01T00:35 01-01T01:00 01-01T01:35'],
   ['@every 35m', '01-01T00:30 01-01T01:05 01-01T01:40'],
-])('%j is due when the page says', ([cron, occurrences]) => {
-  expect(readPage('docs/job-schedules.md')).toContain(`\`${cron}\``)
+])('%j is due at %s', ([cron, occurrences]) => {
   expect(listOccurrences(cron)).toBe(occurrences)
 })

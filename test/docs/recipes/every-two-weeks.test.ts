@@ -1,14 +1,13 @@
-/** Runs the example "Every two weeks" of docs/job-schedules.md on fake timers. */
+/** Runs the snippet for a job that is due every two weeks, on fake timers. */
 
 import { expect, onTestFinished, test, vi } from 'vitest'
 import { connect } from '../../../src/index.ts'
-import { findExample } from './helpers/locked-call.ts'
-import { runModule } from './helpers/run-module.ts'
+import { readAsJavaScript, runModule } from './helpers/run-module.ts'
 
 test('the job runs on every other Sunday at 09:00 in Berlin, also in summer time', async () => {
   vi.useFakeTimers()
   onTestFinished(() => void vi.useRealTimers())
-  const code = findExample('docs/job-schedules.md', 'firstRunAt')
+  const code = readAsJavaScript('every-two-weeks')
   const runs: Date[] = []
   for (const sunday of ['03-14', '03-21', '03-28', '04-04', '04-11']) {
     vi.setSystemTime(`2027-${sunday}T12:00Z`)

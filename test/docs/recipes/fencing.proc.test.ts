@@ -1,13 +1,12 @@
 /** Runs the guide's fenced handler and its checkout, and takes their locks away. */
 
-import { readFileSync } from 'node:fs'
 import { DatabaseSync } from 'node:sqlite'
 import { Redis } from 'ioredis'
 import { Pool } from 'pg'
 import { afterAll, beforeAll, describe, expect, test } from 'vitest'
 import { postgresGuard, redisGuard, sqlGuard } from '../../../src/fencing/index.ts'
 import { type Lease, type Locks, connect } from '../../../src/index.ts'
-import { RECIPE_SERVER, readCodeBlocks } from '../../../tools/docs/pages.ts'
+import { RECIPE_SERVER, readSnippet } from '../../../tools/docs/pages.ts'
 import { closeAfterTest } from '../../harness/helpers/cleanup.ts'
 import { Host, type Program } from '../../harness/helpers/host.ts'
 import { until } from '../../harness/helpers/until.ts'
@@ -23,11 +22,6 @@ const STALL = `
     setInterval(() => {}, 1000) // A signal listener does not keep the process alive.
     console.log('stalled')
   })`
-
-function findExample(phrase: string): string {
-  const blocks = ['docs/fencing-tokens.md', 'docs/fencing-side-effects.md'].flatMap(readCodeBlocks)
-  return blocks.find(({ code }) => code.includes(phrase))!.code
-}
 
 describe.skipIf(DatabaseServer.isMissing(POSTGRES))('with PostgreSQL', () => {
   let postgres: DatabaseServer
@@ -76,7 +70,7 @@ describe.skipIf(DatabaseServer.isMissing(POSTGRES))('with PostgreSQL', () => {
     const program = new Host('one')
       .writeFile('package.json', '{ "type": "module" }')
       .writeFile('model.js', model)
-      .runExample(findExample('continueChat'), {
+      .runExample(readSnippet('fenced-chat-handler'), {
         PORT: String(port),
         REDIS_URL: redis.url,
         ...getPgEnv(),
@@ -90,10 +84,10 @@ describe.skipIf(DatabaseServer.isMissing(POSTGRES))('with PostgreSQL', () => {
     }
   }
 
-  test('the opening example updates the price, but not after a takeover', async () => {
+  test('the fenced update changes the price, but not after a takeover', async () => {
     await pool.query('CREATE TABLE products AS SELECT 7 AS id, 10 AS price')
     // Without the exit, the pool's idle connection would keep the process for ten seconds.
-    const code = `${findExample('products').replace(RECIPE_SERVER, redis.url)}\nprocess.exit()`
+    const code = `${readSnippet('fenced-price-update').replace(RECIPE_SERVER, redis.url)}\nprocess.exit()`
     const stalling = code.replace('= 30', '= 20').replace('await guard', 'await stall(); $&')
     const stale = new Host('one').runExample(`${STALL}\n${stalling}`, getPgEnv())
     await forceReleaseOnceStalled(stale, 'product:7')
@@ -122,16 +116,12 @@ describe.skipIf(DatabaseServer.isMissing(POSTGRES))('with PostgreSQL', () => {
     }
     const etcdUrl = `etcd://127.0.0.1:${etcd.members[0]!.port}`
     expect(await checkAll(redis.url)).toEqual(Array(3).fill('accepted'))
-    const advice = /change of backend .*docs\/fencing-operations\.md#changing-the-backend/
+    const advice = /change of backend .*docs\/[\w/-]+\.md#/
     expect(await checkAll(etcdUrl)).toEqual(Array(3).fill(expect.stringMatching(advice)))
 
-    const [, steps = ''] = readFileSync('docs/fencing-operations.md', 'utf8').split(
-      '## Changing the backend',
-    )
-    const readStep = (guard: string) => new RegExp(`${guard} guard:.*?\`(.+?)\``).exec(steps)![1]!
-    await pool.query(readStep('PostgreSQL'))
-    sqlite.exec(readStep('SQLite'))
-    await client.del(await client.keys(readStep('Redis')))
+    await pool.query(readSnippet('reset-postgres-guard'))
+    sqlite.exec(readSnippet('reset-sql-guard'))
+    await client.del(await client.keys(readSnippet('redis-guard-keys')))
     expect(await checkAll(etcdUrl)).toEqual(Array(3).fill('accepted'))
   })
 
@@ -177,7 +167,7 @@ describe.skipIf(DatabaseServer.isMissing(POSTGRES))('with PostgreSQL', () => {
         if (process.env.STALL_IN === 'capture') await stall()
         console.log('captured', payment)
       }`
-    const code = findExample('authorize(')
+    const code = readSnippet('fenced-checkout')
       .replace('redis://localhost', redis.url)
       .replace('postgres://localhost', databaseUrl)
     const host = new Host('one')

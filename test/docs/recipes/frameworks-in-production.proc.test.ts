@@ -22,17 +22,12 @@ import { RECIPE_SERVER } from '../../../tools/docs/pages.ts'
 import { closeAfterTest } from '../../harness/helpers/cleanup.ts'
 import { RedisServer } from '../../harness/servers/redis.ts'
 import { send } from './helpers/load.ts'
-import {
-  type Call,
-  connectForProduction,
-  findExample,
-  testLockedCall,
-} from './helpers/locked-call.ts'
-import { runModule } from './helpers/run-module.ts'
+import { type Call, connectForProduction, testLockedCall } from './helpers/locked-call.ts'
+import { readAsJavaScript, runModule } from './helpers/run-module.ts'
 
 /** Runs an example up to its `listen` call, and returns the variable with the given name. */
-async function load<T>(text: string, name: string, scope: object): Promise<T> {
-  const code = findExample('docs/frameworks.md', text).replace(/^.*app\.listen\([^]*/m, '')
+async function load<T>(snippetId: string, name: string, scope: object): Promise<T> {
+  const code = readAsJavaScript(snippetId).replace(/^.*app\.listen\([^]*/m, '')
   const exports = await runModule<'value'>(`${code}\nexport const value = ${name}`, {
     httpStatus,
     ...scope,
@@ -61,12 +56,12 @@ const STATUSES = { busy: 409, failed: 500, lost: 500 }
 /** The framework turns an error that the handler throws into a 500. */
 const THROWN = { busy: 409, failed: 'EWORK', lost: 'LEASE_LOST' }
 
-describe('the opening example', () => {
+describe('the plain handler', () => {
   testLockedCall({
     ...ROUTE,
     outcomes: THROWN,
     async start({ connect, work }) {
-      const handle = await load<Handler>('handlePayment', 'handlePayment', { connect, pay: work })
+      const handle = await load<Handler>('payment-handler', 'handlePayment', { connect, pay: work })
       return (id) => handle(id).then(readOutcome)
     },
   })
@@ -78,7 +73,7 @@ describe('Express', () => {
     outcomes: STATUSES,
     async start({ connect, work }) {
       const scope = { connect, express, pay: work, server: { listening: true } }
-      const app = await load<express.Express>('express()', 'app', scope)
+      const app = await load<express.Express>('express-route', 'app', scope)
       const server = app.listen(0, '127.0.0.1')
       await once(server, 'listening')
       return callOverHttp(server)
@@ -92,7 +87,7 @@ describe('Fastify', () => {
     outcomes: STATUSES,
     async start({ connect, work }) {
       const scope = { connect, Fastify, pay: work }
-      const app = await load<Fastify.FastifyInstance>('Fastify()', 'app', scope)
+      const app = await load<Fastify.FastifyInstance>('fastify-route', 'app', scope)
       await app.listen({ host: '127.0.0.1', port: 0 })
       return callOverHttp(app.server)
     },
@@ -124,7 +119,7 @@ describe('the NestJS interceptor', () => {
     outcomes: { ...STATUSES, busy: 500 },
     async start({ connect, work }) {
       const scope = { locks: connect(RECIPE_SERVER), from, lastValueFrom }
-      const interceptor = await load<NestInterceptor>('next.handle()', 'lockOrder', scope)
+      const interceptor = await load<NestInterceptor>('nestjs-interceptor', 'lockOrder', scope)
       const app = await NestFactory.create(createNestModule(work), { logger: false })
       app.useGlobalInterceptors(interceptor)
       return callOverHttp(await app.listen(0, '127.0.0.1'))
@@ -140,7 +135,11 @@ describe('the NestJS exception filter', () => {
       const locks = connect(RECIPE_SERVER)
       const handle = (id: string) => locks.run(`order:${id}`, { wait: 0 }, () => work(id))
       const imports = { BaseExceptionFilter, HttpException }
-      const Filter = await load<typeof BaseExceptionFilter>('LockErrors', 'LockErrors', imports)
+      const Filter = await load<typeof BaseExceptionFilter>(
+        'nestjs-exception-filter',
+        'LockErrors',
+        imports,
+      )
       const app = await NestFactory.create(createNestModule(handle), { logger: false })
       app.useGlobalFilters(new Filter(app.getHttpAdapter()))
       return callOverHttp(await app.listen(0, '127.0.0.1'))
@@ -153,7 +152,7 @@ describe('the Next.js route', () => {
     ...ROUTE,
     outcomes: THROWN,
     async start({ connect, work }) {
-      const post = await load<Handler>('Response.json(receipt)', 'POST', { connect, pay: work })
+      const post = await load<Handler>('nextjs-route', 'POST', { connect, pay: work })
       return (id) => post(undefined, { params: Promise.resolve({ id }) }).then(readOutcome)
     },
   })
@@ -172,7 +171,7 @@ describe('the streaming response', () => {
         yield Buffer.from(await work(headers.get('x-chat')!))
       }
       const answer = async (request: Request) => ReadableStream.from(generate(request))
-      const post = await load<Handler>('./agent.js', 'POST', { connect, answer })
+      const post = await load<Handler>('streaming-response', 'POST', { connect, answer })
       return (id) => post(createRequest(id)).then(readOutcome)
     },
   })
@@ -184,7 +183,7 @@ describe('the streaming response', () => {
       client.abort()
       return ReadableStream.from([Buffer.from('hello')])
     }
-    const post = await load<Handler>('./agent.js', 'POST', { connect: () => locks, answer })
+    const post = await load<Handler>('streaming-response', 'POST', { connect: () => locks, answer })
     await post(createRequest('7', client.signal))
     expect(await locks.run('chat:7', () => 'free')).toBe('free')
   })
@@ -200,7 +199,7 @@ describe('the async generator', () => {
         yield await work(chat)
       }
       const scope = { connect, generateWords }
-      const reply = await load<typeof generateWords>('./words.js', 'reply', scope)
+      const reply = await load<typeof generateWords>('locked-generator', 'reply', scope)
       return async (id) => {
         let text = ''
         for await (const word of reply(id)) text += word

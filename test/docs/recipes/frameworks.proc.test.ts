@@ -1,6 +1,6 @@
 /**
  * Runs the program for each framework in three processes that share a server, with the real
- * packages and the code of the page.
+ * packages and the code of the docs.
  */
 
 import { mkdtempSync, rmSync, writeFileSync } from 'node:fs'
@@ -8,7 +8,7 @@ import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { expect, onTestFinished, test } from 'vitest'
 import { connect } from '../../../src/index.ts'
-import { RECIPE_SERVER, readCodeBlocks } from '../../../tools/docs/pages.ts'
+import { RECIPE_SERVER, readSnippet } from '../../../tools/docs/pages.ts'
 import { closeAfterTest } from '../../harness/helpers/cleanup.ts'
 import { createThreeHosts, Host, type Program } from '../../harness/helpers/host.ts'
 import { PRODUCTION_OPTIONS } from '../../harness/helpers/production-options.ts'
@@ -16,16 +16,6 @@ import { until } from '../../harness/helpers/until.ts'
 import { freePort } from '../../harness/servers/free-port.ts'
 import { RedisServer } from '../../harness/servers/redis.ts'
 import { adaptNightlyJob, makeReportDue } from './helpers/nightly-job.ts'
-
-const blocks = readCodeBlocks('docs/frameworks.md').filter(({ isMultiHost }) => isMultiHost)
-const tested = new Set<string>()
-
-/** The program of the page that contains this text. */
-function findProgram(text: string): string {
-  const { code } = blocks.find((block) => block.code.includes(text))!
-  tested.add(code)
-  return code
-}
 
 async function startServer(): Promise<RedisServer> {
   return closeAfterTest(await RedisServer.start())
@@ -52,12 +42,10 @@ function startReplicas(
   })
 }
 
-const opening = findProgram('handlePayment')
-
-test('the opening example pays a free order, and answers 409 for a busy one', async () => {
+test('the plain handler pays a free order, and answers 409 for a busy one', async () => {
   const { url } = await startServer()
   await closeAfterTest(connect(url)).acquire('order:busy', { ttl: '5m' })
-  const code = `${opening.replace(RECIPE_SERVER, url)}
+  const code = `${readSnippet('payment-handler').replace(RECIPE_SERVER, url)}
     for (const id of ['busy', 'free']) {
       const response = await handlePayment(id)
       console.log(response.status, await response.text())
@@ -68,15 +56,12 @@ test('the opening example pays a free order, and answers 409 for a busy one', as
   expect(await program.ended).toMatchObject({ code: 0, stdout: '409 \n200 {"paid":"free"}\n' })
 })
 
-const instrumentation = findProgram('NEXT_RUNTIME')
+const instrumentation = readSnippet('nextjs-instrumentation')
 
 test('Next.js: register starts the job', async () => {
   const { url } = await startServer()
-  const client = readCodeBlocks('docs/frameworks.md').find((block) =>
-    block.code.startsWith('// locks.ts'),
-  )!
   const code = [
-    useProductionClient(client.code, url),
+    useProductionClient(readSnippet('nextjs-client'), url),
     instrumentation.replace(/.*import\('.\/locks.js'\).*/, ''),
     'await register()',
   ].join('\n')
@@ -87,7 +72,7 @@ test('Next.js: register starts the job', async () => {
   await program.waitForStdout('syncing')
 })
 
-const nestProgram = findProgram('@nestjs/core')
+const nestProgram = readSnippet('nestjs-job')
 
 /** Returns the NestJS program for a server, by default a new one, on which its job is due. */
 async function prepareNestProgram(server?: RedisServer): Promise<string> {
@@ -154,7 +139,7 @@ test('NestJS: on SIGTERM, a job ends before a global module closes the database'
   ])
 })
 
-const honoProgram = findProgram("from 'hono'")
+const honoProgram = readSnippet('hono-middleware')
 
 test('Hono: a client that disconnects leaves the queue, and its work never runs', async () => {
   const { url } = await startServer()
@@ -196,10 +181,10 @@ const ROUTER = `
   }).listen(Number(process.env.PORT))`
 
 test.each([
-  ['Express', findProgram("from 'express'")],
-  ['Fastify', findProgram("from 'fastify'")],
+  ['Express', readSnippet('express-route')],
+  ['Fastify', readSnippet('fastify-route')],
   ['Hono', honoProgram.replace("'10s'", '0')],
-  ['Next.js', findProgram('Response.json(receipt)') + ROUTER],
+  ['Next.js', readSnippet('nextjs-route') + ROUTER],
 ])('%s: one request at a time for each order', async (_, code) => {
   const server = await startServer()
   const folder = mkdtempSync(join(tmpdir(), 'holdfast-go-'))
@@ -257,14 +242,14 @@ test('one conversation has one response at a time, until its stream has ended or
     await (await next()).body.cancel()
     console.log(await (await next()).text())
     process.exit()`
-  const code = findProgram('./agent.js').replace(RECIPE_SERVER, server.url) + driver
+  const code = readSnippet('streaming-response').replace(RECIPE_SERVER, server.url) + driver
   const { stdout, stderr } = await useEsModules(new Host('one'))
     .writeFile('agent.js', agent)
     .runExample(code).ended
   expect([stdout, stderr]).toEqual(['409\nhello\nhello\n', ''])
 })
 
-const generatorRecipe = findProgram('./words.js')
+const generatorRecipe = readSnippet('locked-generator')
 
 test.for([
   ['finishes', "'5m'", 'await Array.fromAsync(first)', 'done'],
@@ -293,9 +278,3 @@ test.for([
     expect(stdout).toBe(`1\nabc\n${end}\n`)
   },
 )
-
-test('every program of the page has a test above', () => {
-  expect(
-    blocks.filter(({ code }) => !tested.has(code)).map(({ page, line }) => `${page}:${line}`),
-  ).toEqual([])
-})

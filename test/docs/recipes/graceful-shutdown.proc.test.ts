@@ -5,7 +5,7 @@ import { Queue } from 'bullmq'
 import { Redis } from 'ioredis'
 import { afterAll, beforeEach, expect, test } from 'vitest'
 import { connect } from '../../../src/index.ts'
-import { RECIPE_SERVER, readCodeBlocks } from '../../../tools/docs/pages.ts'
+import { RECIPE_SERVER, readSnippet } from '../../../tools/docs/pages.ts'
 import { closeAfterTest } from '../../harness/helpers/cleanup.ts'
 import { Host, type Program } from '../../harness/helpers/host.ts'
 import { until } from '../../harness/helpers/until.ts'
@@ -15,8 +15,6 @@ import { RedisServer } from '../../harness/servers/redis.ts'
 import { send, startLoad } from './helpers/load.ts'
 import { makeReportDue } from './helpers/nightly-job.ts'
 
-const PAGE = 'docs/graceful-shutdown.md'
-const EXIT_PAGE = 'docs/process-exit.md'
 const JOB_COUNT = 500
 
 const server = await RedisServer.start()
@@ -57,12 +55,7 @@ const APP = `
     await work('last poll', 100)
   }`
 
-function findProgram(page: string, text: string): string {
-  const block = readCodeBlocks(page).find(
-    ({ code, isMultiHost }) => isMultiHost && code.includes(text),
-  )
-  return block!.code.replaceAll(RECIPE_SERVER, server.url)
-}
+const readProgram = (id: string): string => readSnippet(id).replaceAll(RECIPE_SERVER, server.url)
 
 async function addJobs(): Promise<void> {
   const createJob = (_: unknown, index: number) => ({ name: 'send', data: { tenant: index % 3 } })
@@ -94,9 +87,9 @@ async function terminateUnderLoad(program: Program, port: number) {
   return { statuses: [...new Set(replies.map(({ status }) => status))], count: replies.length + 1 }
 }
 
-test('the opening example finishes its queue jobs, and exits', async () => {
+test('a worker finishes its queue jobs, and exits', async () => {
   await addJobs()
-  const code = findProgram(PAGE, 'const handle =')
+  const code = readProgram('shutdown-worker')
   const program = new Host('one').writeFile('app.mjs', APP).runExample(code)
   await program.waitForStdout('mail finished')
   program.kill('SIGTERM')
@@ -109,7 +102,7 @@ test('requests, queue jobs, a scheduled job and a leader all finish', async () =
   await addJobs()
   const port = await freePort()
   await makeReportDue(locks, { cron: '@daily' })
-  const code = findProgram(PAGE, 'createServer')
+  const code = readProgram('shutdown-service')
   const program = new Host('one').writeFile('app.mjs', APP).runExample(code, { PORT: String(port) })
   for (const text of ['reporting', 'leading', 'mail finished']) await program.waitForStdout(text)
 
@@ -129,7 +122,7 @@ test('after the drain deadline, a job is interrupted before the database is clos
     "once(signal, 'abort')",
   )
   await makeReportDue(locks, { cron: '@daily' })
-  const code = findProgram(PAGE, 'createServer').replace('20_000', '100')
+  const code = readProgram('shutdown-service').replace('20_000', '100')
   const program = new Host('one').writeFile('app.mjs', app).runExample(code, { PORT: '0' })
   await program.waitForStdout('reporting')
   program.kill('SIGTERM')
@@ -166,7 +159,7 @@ test('a committed payment is reported as a success, even if its lease was lost',
   )
   const logLoss = `import { subscribe } from 'holdfast'
     subscribe('holdfast:lost', () => console.log('lost'))`
-  const code = `${logLoss}\n${findProgram(PAGE, 'createServer')}`
+  const code = `${logLoss}\n${readProgram('shutdown-service')}`
   const program = new Host('one').writeFile('app.mjs', app).runExample(code, { PORT: String(port) })
   await program.waitForStdout('leading')
   const reply = send('POST', port, '/7')
@@ -184,7 +177,7 @@ test('NestJS completes the requests in flight, including those that wait for a l
   const program = new Host('one')
     .writeFile('package.json', '{ "type": "module" }')
     .writeFile('pay.js', APP)
-    .runExample(findProgram(PAGE, '@nestjs/core'), { PORT: String(port) })
+    .runExample(readProgram('shutdown-nestjs'), { PORT: String(port) })
 
   const { statuses, count } = await terminateUnderLoad(program, port)
 
@@ -193,14 +186,14 @@ test('NestJS completes the requests in flight, including those that wait for a l
 })
 
 test('both NestJS programs close the locks in the same hook', () => {
-  const getClosingHook = (page: string) =>
-    /async (\w+)\(.*\n *await this\.locks\.close/.exec(findProgram(page, '@nestjs/core'))![1]
-  expect(getClosingHook('docs/frameworks.md')).toBe(getClosingHook(PAGE))
+  const getClosingHook = (id: string) =>
+    /async (\w+)\(.*\n *await this\.locks\.close/.exec(readProgram(id))![1]
+  expect(getClosingHook('nestjs-job')).toBe(getClosingHook('shutdown-nestjs'))
 })
 
 test('the recipe for a web server completes the requests in flight', async () => {
   const port = await freePort()
-  const code = findProgram('docs/recipes/one-request-per-user.md', 'x-user')
+  const code = readProgram('one-request-per-user')
   const program = new Host('one').runExample(code, { PORT: String(port) })
 
   const { statuses, count } = await terminateUnderLoad(program, port)
@@ -229,16 +222,16 @@ function startInterruptedProgram(code: string, env: NodeJS.ProcessEnv = {}): Pro
 }
 
 test.each([
-  ['recipes/load-shedding', 'express', '/items/7/buy', 201, []],
-  ['recipes/reservation', 'express', '/seats/7/reserve', 200, ['seat:7']],
-  ['frameworks', 'express', '/orders/7/pay', 200, []],
-  ['frameworks', 'fastify', '/orders/7/pay', 200, []],
-  ['frameworks', 'hono', '/orders/7/pay', 200, []],
+  ['load-shedding', '/items/7/buy', 201, []],
+  ['seat-reservation', '/seats/7/reserve', 200, ['seat:7']],
+  ['express-route', '/orders/7/pay', 200, []],
+  ['fastify-route', '/orders/7/pay', 200, []],
+  ['hono-middleware', '/orders/7/pay', 200, []],
 ])(
-  '%s: %s answers the request that holds a lock, ends its connection, and exits',
-  async (page, framework, path, status, keptLocks) => {
+  '%s answers the request that holds a lock, ends its connection, and exits',
+  async (id, path, status, keptLocks) => {
     const port = await freePort()
-    const code = findProgram(`docs/${page}.md`, `from '${framework}'`)
+    const code = readProgram(id)
     const program = startInterruptedProgram(code, { PORT: String(port) })
     const probe = async (agent = new Agent()) => (await send('GET', port, '/', agent)).status
     await until(async () => (await probe()) === 404, 'the server')
@@ -260,7 +253,7 @@ test.each([
 )
 
 test('the recipe for payments records the charge in flight, and releases its lock', async () => {
-  const code = findProgram('docs/recipes/idempotent-payments.md', 'charge')
+  const code = readProgram('idempotent-payment')
   const program = startInterruptedProgram(code)
   await program.waitForStdout('working')
   program.kill('SIGTERM')
@@ -275,7 +268,7 @@ test('the recipe for BullMQ leaves the jobs that it has not fetched in the queue
   await addJobs()
   const program = new Host('one')
     .writeFile('mail.mjs', APP)
-    .runExample(findProgram('docs/recipes/bullmq-tenants.md', 'bullmq'))
+    .runExample(readProgram('bullmq-tenants'))
   await program.waitForStdout('mail finished')
   program.kill('SIGTERM')
 
@@ -289,7 +282,7 @@ test.each([
 ])('after %s, the leader finishes its work and resigns', async (_, crash) => {
   const app = `${APP}\nconst error = new Error('a bug')\nprocess.on('SIGHUP', () => { ${crash} })`
   // `close()` makes this call reject, which is a second uncaught error.
-  const code = `${findProgram(EXIT_PAGE, 'uncaughtException')}
+  const code = `${readProgram('uncaught-exception')}
     const { setTimeout: sleep } = await import('node:timers/promises')
     await locks.run('import', ({ signal }) => (console.log('importing'), sleep(1e6, 0, { signal })))`
   const program = new Host('one').writeFile('app.mjs', app).runExample(code)
@@ -303,9 +296,4 @@ test.each([
     stderr: expect.stringContaining('a bug'),
   })
   expect(await locks.election('poller').leader()).toBeUndefined()
-})
-
-test('the page has no program without a test above', () => {
-  const blocks = [PAGE, EXIT_PAGE].flatMap(readCodeBlocks)
-  expect(blocks.filter(({ isMultiHost }) => isMultiHost)).toHaveLength(4)
 })

@@ -3,8 +3,9 @@
 import { expect, test, vi } from 'vitest'
 import { connect, type ConnectOptions, httpStatus, LeaseLostError } from '../../../src/index.ts'
 import { memoryBackend, simulatedTime } from '../../../src/testing/index.ts'
-import { findExample } from './helpers/locked-call.ts'
-import { getOutcome, readRecipe, startReplica } from './helpers/replica.ts'
+import { readSnippet } from '../../../tools/docs/pages.ts'
+import { getOutcome, startReplica } from './helpers/replica.ts'
+import { readAsJavaScript } from './helpers/run-module.ts'
 
 const LIMIT_MS = 15 * 60_000
 const hang = (): Promise<never> => new Promise(() => {})
@@ -33,23 +34,23 @@ function createServer(handle: (request: object, response: object) => Promise<unk
 }
 
 test.each([
-  ['recipes/concurrency-limit', 'askInTurn', 'askInTurn()'],
-  ['recipes/fail-open', 'withOptionalLock', "withOptionalLock('prices', work)"],
-  ['recipes/idempotent-payments', 'charge', ''],
-  ['recipes/load-shedding', 'sellOne', ''],
-  ['recipes/one-request-per-user', 'x-user', ''],
-  ['recipes/renew-on-progress', 'importAll', 'importAll([1])'],
-  ['recipes/transfer-between-accounts', 'lockBoth', 'transfer(1, 2, 100)'],
-  ['frameworks', 'handlePayment', "handlePayment('7')"],
-  ['frameworks', 'express()', ''],
-  ['frameworks', 'Fastify()', ''],
-  ['frameworks', 'receipt', "POST({}, { params: { id: '7' } })"],
-  ['frameworks', 'kept.locks', "locks.run('order:7', work)"],
-])('%s frees the lock of a hung call (%s)', async (page, phrase, call) => {
+  ['concurrency-limit', 'askInTurn()'],
+  ['fail-open', "withOptionalLock('prices', work)"],
+  ['idempotent-payment', ''],
+  ['load-shedding', ''],
+  ['one-request-per-user', ''],
+  ['renew-on-progress', 'importAll([1])'],
+  ['account-transfer', 'transfer(1, 2, 100)'],
+  ['payment-handler', "handlePayment('7')"],
+  ['express-route', ''],
+  ['fastify-route', ''],
+  ['nextjs-route', "POST({}, { params: { id: '7' } })"],
+  ['nextjs-client', "locks.run('order:7', work)"],
+])('%s frees the lock of a hung call', async (id, call) => {
   const { time, connect } = simulate()
   const work = vi.fn<typeof hang>(hang)
   const workNames = ['work', 'ask', 'charge', 'pay', 'readBalance', 'saveBatch', 'sellOne']
-  const code = `${findExample(`docs/${page}.md`, phrase)}\nreturn ${call};`
+  const code = `${readAsJavaScript(id)}\nreturn ${call};`
   const scope = {
     ...Object.fromEntries(workNames.map((name) => [name, work])),
     connect,
@@ -81,7 +82,7 @@ test('a cache aborts a hung call, and both replicas have prices again', async ()
     .fn<(signal: AbortSignal) => Promise<number>>(async () => 7)
     .mockImplementationOnce(hang)
   const start = () =>
-    startReplica<'prices'>(readRecipe('makePrices'), {
+    startReplica<'prices'>(readSnippet('cache-stampede'), {
       connect,
       createKeyv: () => cache,
       makePrices,

@@ -1,8 +1,8 @@
-/** Runs the program of docs/recipes/load-shedding.md in two processes, on a real Redis. */
+/** Runs the recipe for load shedding in two processes, on a real Redis. */
 
 import { afterAll, expect, test } from 'vitest'
 import { connect } from '../../../src/index.ts'
-import { RECIPE_SERVER, readCodeBlocks } from '../../../tools/docs/pages.ts'
+import { RECIPE_SERVER, readSnippet } from '../../../tools/docs/pages.ts'
 import { Host } from '../../harness/helpers/host.ts'
 import { until } from '../../harness/helpers/until.ts'
 import { freePort } from '../../harness/servers/free-port.ts'
@@ -15,7 +15,7 @@ afterAll(async () => {
   await server.end()
 })
 
-const RECIPE = readCodeBlocks('docs/recipes/load-shedding.md')[0]!.code
+const RECIPE = readSnippet('load-shedding')
 const CALLER_COUNT = 500
 const MAX_WAITERS = 8
 

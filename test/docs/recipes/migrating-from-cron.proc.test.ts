@@ -1,4 +1,4 @@
-/** Runs the examples of docs/migrating-from-cron.md as two replicas, on fake timers. */
+/** Runs the snippets that replace another scheduler as two replicas, on fake timers. */
 
 import { readFileSync } from 'node:fs'
 import { join } from 'node:path'
@@ -7,12 +7,10 @@ import { NestFactory } from '@nestjs/core'
 import { afterEach, expect, test, vi } from 'vitest'
 import { Locks, connect } from '../../../src/index.ts'
 import { memoryBackend } from '../../../src/testing/index.ts'
-import { readCodeBlocks, readPage } from '../../../tools/docs/pages.ts'
+import { readSnippet } from '../../../tools/docs/pages.ts'
 import { Host } from '../../harness/helpers/host.ts'
-import { findExample } from './helpers/locked-call.ts'
-import { runModule } from './helpers/run-module.ts'
+import { readAsJavaScript, runModule } from './helpers/run-module.ts'
 
-const PAGE = 'docs/migrating-from-cron.md'
 const AT_THREE_IN_BERLIN = ['2027-01-02T02:00', '2027-01-03T02:00']
 
 afterEach(() => void vi.useRealTimers())
@@ -34,7 +32,7 @@ async function recordRuns(
 }
 
 test('the job from node-cron runs once each night, and not at the deploy', async () => {
-  const code = findExample(PAGE, 'cron.schedule')
+  const code = readAsJavaScript('from-node-cron')
   const runs = await recordRuns(2, (locks, download) =>
     runModule(code, { connect: () => locks, download, process: { once() {} } }),
   )
@@ -43,7 +41,7 @@ test('the job from node-cron runs once each night, and not at the deploy', async
 
 test('the job from @Cron() runs once each night, and not at the deploy', async () => {
   const host = new Host('nest')
-  host.compile(`${readCodeBlocks(PAGE).find(({ code }) => code.includes('@Cron'))!.code}
+  host.compile(`${readSnippet('from-nestjs-schedule')}
     const providers = [Prices, { provide: Locks, useValue: locks }]
     await NestFactory.createApplicationContext({ module: class {}, providers }, { logger: false })`)
   const program = readFileSync(join(host.home, 'program.mjs'), 'utf8')
@@ -54,19 +52,18 @@ test('the job from @Cron() runs once each night, and not at the deploy', async (
 })
 
 test('the expression from AWS is refused, and its replacement runs on Mondays', async () => {
-  const [, foreign, cron] = /`([^`]+)` becomes `([^`]+)`/.exec(readPage(PAGE))!
   const record = (cron: string): Promise<string[]> =>
     recordRuns(4, (locks, download) => locks.job('prices', { cron }, download).start())
-  expect(await record(cron!)).toEqual(['2027-01-04T09:00'])
-  await expect(record(foreign!)).rejects.toThrow('replace ? with *')
+  expect(await record('0 9 * * MON')).toEqual(['2027-01-04T09:00'])
+  await expect(record('0 9 ? * 2 *')).rejects.toThrow('replace ? with *')
 })
 
-test.for<[need: string, runs: string[]]>([
-  ['a job that only runs on demand', ['2027-01-01T12:00', '2027-01-01T12:00']],
-  ['a delayed first run', ['2027-01-02T00:00']],
-  ['a job that is switched off', []],
-])('the code for %s skips the occurrence right after the deploy', async ([need, expected]) => {
-  const code = new RegExp(`${need} \\| \`([^\`]+)\``).exec(readPage(PAGE))![1]!
+test.for<[id: string, runs: string[]]>([
+  ['job-on-demand', ['2027-01-01T12:00', '2027-01-01T12:00']],
+  ['job-delayed-start', ['2027-01-02T00:00']],
+  ['job-switched-off', []],
+])('%s skips the occurrence right after the deploy', async ([id, expected]) => {
+  const code = readSnippet(id)
   const runs = await recordRuns(0.75, (locks, work) => {
     // It is due 10 s after the deploy, and 10 s after midnight.
     const job = locks.job('prices', { cron: '10 0 0/12 * * *' }, work)

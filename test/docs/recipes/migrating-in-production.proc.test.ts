@@ -10,22 +10,16 @@ import { closeAfterTest } from '../../harness/helpers/cleanup.ts'
 import { Host } from '../../harness/helpers/host.ts'
 import { until } from '../../harness/helpers/until.ts'
 import { RedisServer } from '../../harness/servers/redis.ts'
-import {
-  connectForProduction,
-  findExample,
-  loseLease,
-  testLockedCall,
-} from './helpers/locked-call.ts'
-import { runModule } from './helpers/run-module.ts'
+import { connectForProduction, loseLease, testLockedCall } from './helpers/locked-call.ts'
+import { readAsJavaScript, runModule } from './helpers/run-module.ts'
 
-const find = (text: string): string => findExample('docs/migrating.md', text)
 const outcomes = { busy: 'LOCK_BUSY', failed: 'EWORK', lost: 'LEASE_LOST' }
 const startServer = async (): Promise<string> => closeAfterTest(await RedisServer.start()).url
 
 describe.each([
-  ['redlock', `${find('plainKeys=*')}\n${find("wait: '2s'")}`],
-  ['redis-semaphore', find('plainKeys=mutex:*')],
-  ['an advisory lock', find('withAdvisoryLock')],
+  ['redlock', `${readAsJavaScript('plain-keys-on')}\n${readAsJavaScript('redlock-after')}`],
+  ['redis-semaphore', readAsJavaScript('redis-semaphore-after')],
+  ['an advisory lock', readAsJavaScript('both-locks')],
 ])('from %s', (_, code) => {
   testLockedCall({
     namePrefix: 'account:',
@@ -42,7 +36,7 @@ describe.each([
 
 test('holding both locks runs a lazy query only once', async () => {
   let runCount = 0
-  const { saveAccount } = await runModule<'saveAccount'>(find('withAdvisoryLock'), {
+  const { saveAccount } = await runModule<'saveAccount'>(readAsJavaScript('both-locks'), {
     connect: () => closeAfterTest(connectTo('memory:')),
     withAdvisoryLock: (_id: string, callback: () => unknown) => callback(),
     // oxlint-disable-next-line unicorn/no-thenable -- like the queries of Drizzle and Knex
@@ -58,7 +52,7 @@ describe('from SET NX', () => {
     waits: false,
     outcomes: { ...outcomes, busy: 'busy' },
     async start({ connect, work }) {
-      const code = find('plainKeys=lock:*')
+      const code = readAsJavaScript('set-nx-after')
       const { saveAccount } = await runModule<'saveAccount'>(code, { connect, save: work })
       return async (id) => {
         const result = (await saveAccount(id)) as { value: string } | undefined
@@ -69,7 +63,8 @@ describe('from SET NX', () => {
 })
 
 describe('from proper-lockfile', () => {
-  const mountAt = (path: string): string => find("connect('file:").replaceAll('/data', path)
+  const mountAt = (path: string): string =>
+    readAsJavaScript('from-proper-lockfile').replaceAll('/data', path)
   const imports = { lstatSync, realpathSync, basename, dirname, join, relative }
   let volume: string
   beforeEach(() => {
@@ -145,7 +140,7 @@ describe('from proper-lockfile', () => {
 test('500 runs of the cron script on two hosts send one mail, and the lease outlasts maxHold', async () => {
   const url = `${await startServer()}?plainKeys=*`
   const hosts = [connectForProduction(url), connectForProduction(url)]
-  const code = find('sending the mail')
+  const code = readAsJavaScript('detached-mail')
   const mails: string[] = []
   const console = { log: (line: string) => mails.push(line) }
   await Promise.all(
@@ -166,7 +161,11 @@ describe('from a hand-written election', () => {
     const locks = connectForProduction(url, { grace: GRACE_MS })
     const oldTerm = new AbortController()
     const whileLeader = (callback: typeof lead) => callback(oldTerm.signal)
-    const done = runModule(find('whileLeader'), { connect: () => locks, whileLeader, lead })
+    const done = runModule(readAsJavaScript('both-elections'), {
+      connect: () => locks,
+      whileLeader,
+      lead,
+    })
     return { locks, oldTerm, done }
   }
 

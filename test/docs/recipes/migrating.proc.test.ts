@@ -13,7 +13,7 @@ import { Redis } from 'ioredis'
 import pg from 'pg'
 import { afterAll, describe, expect, test, type TestContext } from 'vitest'
 import { connect } from '../../../src/index.ts'
-import { readCodeBlocks, readSection } from '../../../tools/docs/pages.ts'
+import { readSnippet } from '../../../tools/docs/pages.ts'
 import { closeAfterTest } from '../../harness/helpers/cleanup.ts'
 import { Host } from '../../harness/helpers/host.ts'
 import { until } from '../../harness/helpers/until.ts'
@@ -22,7 +22,6 @@ import { DatabaseServer, POSTGRES } from '../../harness/servers/database.ts'
 import { RedisServer } from '../../harness/servers/redis.ts'
 import { runModule } from './helpers/run-module.ts'
 
-const PAGE = 'docs/migrating.md'
 const SERVE_URL = pathToFileURL('test/harness/processes/serve.ts').href
 
 /** The directory of an application that has installed all the libraries. */
@@ -63,36 +62,23 @@ async function createDeployment({ onTestFinished }: TestContext): Promise<Deploy
   return { server, start }
 }
 
-function getBlocks(heading: string): string[] {
-  const section = readSection(PAGE, heading)
-  return readCodeBlocks(PAGE)
-    .map(({ code }) => code)
-    .filter((code) => section.includes(`\n${code}\n\`\`\``))
-}
-
-const [leftToExpire = ''] = getBlocks('Converting durations')
-const [bothLocks = '', bothElections = ''] = getBlocks('From any other lock')
-
 describe('the guide', () => {
   const IMPORT = `import { connect } from 'holdfast'`
-  const [withRedlock] = getBlocks('Migrating in a rolling deploy')
-  const [turnOn, doctor] = getBlocks('1. Turn on `plainKeys`')
-  const [convertedCall] = getBlocks('2. Convert one call at a time')
-  const [turnOff] = getBlocks('4. Turn off `plainKeys`')
-  const [withSemaphore, afterSemaphore] = getBlocks('From redis-semaphore')
-  const [withSetNx, afterSetNx] = getBlocks('From `SET NX`')
+  const withRedlock = readSnippet('redlock-before')
+  const turnOn = readSnippet('plain-keys-on')
+  const convertedCall = readSnippet('redlock-after')
 
   /** The code blocks that make up each version of the application. */
   const VERSIONS = {
     redlock: [withRedlock],
     'step 1': [withRedlock, turnOn],
-    'step 2': [withRedlock?.replace('saveAccount', 'unconvertedCall'), turnOn, convertedCall],
+    'step 2': [withRedlock.replace('saveAccount', 'unconvertedCall'), turnOn, convertedCall],
     'step 3': [turnOn, convertedCall],
-    'step 4': [IMPORT, turnOff, convertedCall],
-    'redis-semaphore': [withSemaphore],
-    'converted redis-semaphore': [IMPORT, afterSemaphore],
-    'SET NX': [withSetNx],
-    'converted SET NX': [IMPORT, afterSetNx],
+    'step 4': [IMPORT, readSnippet('plain-keys-off'), convertedCall],
+    'redis-semaphore': [readSnippet('redis-semaphore-before')],
+    'converted redis-semaphore': [IMPORT, readSnippet('redis-semaphore-after')],
+    'SET NX': [readSnippet('set-nx-before')],
+    'converted SET NX': [IMPORT, readSnippet('set-nx-after')],
   }
   type Version = keyof typeof VERSIONS
 
@@ -155,15 +141,14 @@ describe('the guide', () => {
   })
 
   test.for([
-    { version: 'redlock', advice: /also pass `prefix: '(.+?)'`/ },
-    { version: 'redis-semaphore', advice: /and\s`prefix: '(.+?)'`/ },
+    { version: 'redlock', prefix: 'shop:' },
+    { version: 'redis-semaphore', prefix: 'shop:mutex:' },
   ] as const)(
-    'the advice for a keyPrefix excludes $version, but not another environment',
-    async ({ version, advice }, context) => {
+    'the prefix $prefix excludes $version with a keyPrefix, but not another environment',
+    async ({ version, prefix }, context) => {
       const { server, start } = await createDeployment(context)
       const code = VERSIONS[version].join('\n').replace("localhost'", "$&, { keyPrefix: 'shop:' }")
       const old = start(version, code + DRIVER)
-      const [, prefix = ''] = advice.exec(readSection(PAGE, '1. Turn on `plainKeys`')) ?? []
       const open = (environment: string) =>
         closeAfterTest(
           connect(`${server.url}?plainKeys=*`, { prefix: prefix.replace('shop', environment) }),
@@ -175,23 +160,10 @@ describe('the guide', () => {
     },
   )
 
-  test('has no code for other libraries that these tests leave out', () => {
-    const blocks = readCodeBlocks(PAGE).filter(({ isMultiHost }) => isMultiHost)
-    expect(blocks.map(({ code }) => code)).toEqual([
-      withRedlock,
-      leftToExpire,
-      withSemaphore,
-      withSetNx,
-      // It runs in migrating-in-production.proc.test.ts.
-      ...getBlocks('From proper-lockfile'),
-      bothLocks,
-      bothElections,
-    ])
-  })
-
   test('only a detached lease outlasts the normal exit of its script', async (context) => {
     const { server } = await createDeployment(context)
     const host = new Host('cron')
+    const leftToExpire = readSnippet('detached-mail')
     const ordinary = leftToExpire.replace('detached: true, ', '')
     const outputs = []
     for (const script of [ordinary, leftToExpire, leftToExpire]) {
@@ -207,7 +179,9 @@ describe('the guide', () => {
 
   test('doctor prints the key of a lock named "example"', async (context) => {
     const { server } = await createDeployment(context)
-    const command = doctor!.replace('npx ', '').replace('redis://localhost', server.url)
+    const command = readSnippet('plain-keys-doctor')
+      .replace('npx ', '')
+      .replace('redis://localhost', server.url)
     const { stdout } = await new Host('operator').sh(command).ended
     expect(stdout.replaceAll(/\s+/g, ' ')).toContain('holds the key "example"')
   })
@@ -290,7 +264,7 @@ describe('holding both locks for one version', () => {
       }
       const save = () => scope.work(replica.stop.signal)
       if (version === 'old') return withAdvisoryLock(1, save)
-      const { saveAccount } = await runModule<'saveAccount'>(bothLocks, {
+      const { saveAccount } = await runModule<'saveAccount'>(readSnippet('both-locks'), {
         ...scope,
         withAdvisoryLock,
         save,
@@ -314,7 +288,7 @@ describe('holding both locks for one version', () => {
         await redis.del('leader')
       }
       if (version === 'old') return whileLeader(scope.work)
-      return runModule(bothElections, { ...scope, whileLeader, lead: scope.work })
+      return runModule(readSnippet('both-elections'), { ...scope, whileLeader, lead: scope.work })
     })
   })
 })

@@ -1,16 +1,15 @@
 /**
- * Runs each row and example of the migration guide that converts a lock's duration, on simulated
- * time. The converted lock must exclude a rival for as long as the old one could.
+ * Runs each snippet that converts the duration of another library's lock, on simulated time. The
+ * converted lock must exclude a rival for as long as the old one could.
  */
 
 import { describe, expect, test } from 'vitest'
 import { connect } from '../../../src/index.ts'
 import { memoryBackend, simulatedTime } from '../../../src/testing/index.ts'
-import { readCodeBlocks, readPage } from '../../../tools/docs/pages.ts'
+import { readSnippet } from '../../../tools/docs/pages.ts'
 import { PRODUCTION_OPTIONS } from '../../harness/helpers/production-options.ts'
-import { runModule } from './helpers/run-module.ts'
+import { readAsJavaScript, runModule } from './helpers/run-module.ts'
 
-const PAGE = 'docs/migrating.md'
 const NAME = 'account:1'
 
 interface Conversion {
@@ -23,44 +22,44 @@ interface Conversion {
   readonly isLeftToExpire?: boolean
 }
 
-/** Completes the first code span of a cell, which is a call or its options. */
-function toProgram(cell: string): string {
-  const code = cell.split('`')[1] ?? ''
-  if (code.startsWith('lease.')) {
-    // The extension must outlast the duration with which the row above it acquires the lock.
-    const acquire = rows.findLast(([, before = '']) => /^`acquire(?!.*left to expire)/.test(before))
-    const shorter = toProgram(acquire?.[2] ?? '').replaceAll('duration', 'duration / 2')
-    return `const lease = ${shorter}; await ${code}`
-  }
-  return code.startsWith('{') ? `await locks.acquire(name, ${code})` : `await locks.${code}`
+/** The calls of the functions in each snippet that converts durations. */
+const CALLS = {
+  'redlock-durations': [
+    { call: 'runRenewed([a, b], duration, fn)', isRenewed: true },
+    { call: 'acquireFixed(name, duration)', isRenewed: false },
+    { call: 'acquireUntilExpiry(name, duration)', isRenewed: false, isLeftToExpire: true },
+    { call: 'acquireExtensible(name, duration)', isRenewed: false },
+    { call: 'extend(await acquireExtensible(name, duration / 2), duration)', isRenewed: false },
+  ],
+  'redis-semaphore-durations': [
+    { call: 'acquireRenewed(name, duration)', isRenewed: true },
+    { call: 'acquireFixed(name, duration)', isRenewed: false },
+    { call: 'acquireUntilExpiry(name, duration)', isRenewed: false, isLeftToExpire: true },
+  ],
 }
 
-const rows = [...readPage(PAGE).matchAll(/^\| (.*(?:duration|lockTimeout).*) \| (.*) \|$/gm)]
-const convertedRows = rows.flatMap(([, before = '', after = '']) =>
-  // One duration on each side of the default TTL.
-  [5000, 60_000].map((durationMs): Conversion => ({
-    title: `${before}, for ${durationMs} ms`,
-    code: toProgram(after),
-    durationMs,
-    isRenewed: /^`(using|lockTimeout)/.test(before),
-    isLeftToExpire: before.includes('left to expire'),
-  })),
+const convertedCalls = Object.entries(CALLS).flatMap(([id, calls]) =>
+  calls.flatMap(({ call, ...oldLock }) =>
+    // One duration on each side of the default TTL.
+    [5000, 60_000].map((durationMs): Conversion => ({
+      title: `${id}: ${call}, for ${durationMs} ms`,
+      code: `${readSnippet(id)}\nawait ${call}`,
+      durationMs,
+      ...oldLock,
+    })),
+  ),
 )
 
-const blocks = readCodeBlocks(PAGE).filter(({ code }) => code.includes('saveAccount'))
-/** Each example in TypeScript converts the block before it. */
-const examples = blocks.flatMap(({ language, line, code }, index): Conversion[] => {
-  if (language !== 'ts') return []
-  const before = blocks[index - 1]?.code ?? ''
-  return [
-    {
-      title: `the example in line ${line}`,
-      code: `${code.replaceAll(/: string| as const/g, '')}\nawait saveAccount(1)`,
-      durationMs: Number(/(\d+)_000/.exec(before)?.[1]) * 1000,
-      isRenewed: !before.includes(`'NX'`),
-    },
-  ]
-})
+const examples = [
+  { before: 'redlock-before', after: 'redlock-after', isRenewed: true },
+  { before: 'redis-semaphore-before', after: 'redis-semaphore-after', isRenewed: true },
+  { before: 'set-nx-before', after: 'set-nx-after', isRenewed: false },
+].map(({ before, after, isRenewed }): Conversion => ({
+  title: after,
+  code: `${readAsJavaScript(after)}\nawait saveAccount(1)`,
+  durationMs: Number(/(\d+)_000/.exec(readSnippet(before))![1]) * 1000,
+  isRenewed,
+}))
 
 /** Creates a client with the options of the production guide, and its rival. */
 function createWorld(durationMs = 30_000) {
@@ -70,7 +69,7 @@ function createWorld(durationMs = 30_000) {
   const locks = connect(backend, { ...PRODUCTION_OPTIONS, runtime })
   const rival = connect(backend, { runtime: time.runtime() })
   const hang = () => new Promise(() => {})
-  const variables = { name: NAME, a: NAME, b: 'other', duration: durationMs, T: durationMs }
+  const variables = { name: NAME, a: NAME, b: 'other', duration: durationMs }
   const start = (code: string, scope?: object) =>
     runModule(code, { ...variables, locks, connect: () => locks, fn: hang, save: hang, ...scope })
   const tryToEnter = async () =>
@@ -78,11 +77,12 @@ function createWorld(durationMs = 30_000) {
   return { time, runtime, locks, rival, start, tryToEnter }
 }
 
-test('finds all rows and examples', () => {
-  expect([rows.length, examples.length]).toEqual([8, 3])
+test.each(Object.entries(CALLS))('each function of %s has a test', (id, calls) => {
+  const names = readSnippet(id).match(/(?<=^export const )\w+/gm)
+  expect(new Set(names)).toEqual(new Set(calls.map(({ call }) => call.split('(')[0])))
 })
 
-describe.each([...convertedRows, ...examples])('$title', (conversion) => {
+describe.each([...convertedCalls, ...examples])('$title', (conversion) => {
   const { code, durationMs, isRenewed, isLeftToExpire } = conversion
   const faults = isLeftToExpire ? ['stall', 'crash', 'close'] : ['stall', 'crash']
 
@@ -105,22 +105,16 @@ describe.each([...convertedRows, ...examples])('$title', (conversion) => {
   })
 })
 
-const findBlock = (text: string): string =>
-  readCodeBlocks(PAGE).find(({ code }) => code.includes(text))!.code
-const bothLocks = `${findBlock('withAdvisoryLock')}\nawait saveAccount(1)`
-
-/** Returns a program that acquires with the option that the pattern finds in the page's text. */
-function followAdvice(pattern: RegExp): string {
-  return `await locks.acquire(name, { ${pattern.exec(readPage(PAGE))?.[1] ?? ''} })`
-}
+const bothLocks = `${readSnippet('both-locks')}\nawait saveAccount(1)`
 
 test.each([
-  ...[...convertedRows, ...examples].filter(({ isRenewed }) => isRenewed),
-  { title: 'a renewed lock', code: followAdvice(/renewed in the background[^.]*`(maxHold: \w+)`/) },
-  { title: 'SET NX', code: followAdvice(/`(maxHold: \w+)` to keep the lock for as long/) },
+  ...[...convertedCalls, ...examples].filter(({ isRenewed }) => isRenewed),
+  { title: 'maxHold: Infinity', code: 'await locks.acquire(name, { maxHold: Infinity })' },
   { title: 'pg_advisory_lock', code: bothLocks },
-  { title: 'pg_advisory_xact_lock', code: followAdvice(/xact_lock`[^{]*\{ (.*?) \}/) },
-  { title: 'proper-lockfile', code: `${findBlock("connect('file:")}\nawait saveFile(name)` },
+  {
+    title: 'proper-lockfile',
+    code: `${readSnippet('from-proper-lockfile')}\nawait saveFile(name)`,
+  },
 ])("$title: the client's maxHold does not end a lock that had no limit", async ({ code }) => {
   const { time, start, tryToEnter } = createWorld()
   void start(code, {
@@ -136,7 +130,7 @@ test.each([
 test("the client's wait does not end a wait that had no limit", async () => {
   const { time, rival, start } = createWorld()
   const lease = await time.runUntilSettled(rival.acquire(NAME, { maxHold: Infinity }))
-  const outcome = start(followAdvice(/`retryCount: -1` \| `(.*?)`/)).then(() => 'held', String)
+  const outcome = start('await locks.acquire(name, { wait: Infinity })').then(() => 'held', String)
   await time.advance(600_000)
   await time.runUntilSettled(lease.release())
   expect(await time.runUntilSettled(outcome)).toBe('held')

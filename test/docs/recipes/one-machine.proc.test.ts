@@ -8,26 +8,10 @@ import { mkdirSync } from 'node:fs'
 import { createServer, type ServerResponse } from 'node:http'
 import type { AddressInfo } from 'node:net'
 import { expect, onTestFinished, test } from 'vitest'
-import { RECIPE_PAGES, readCodeBlocks } from '../../../tools/docs/pages.ts'
+import { readSnippet } from '../../../tools/docs/pages.ts'
 import { Host, type Program } from '../../harness/helpers/host.ts'
 import { RUN_MULTIPLIER } from '../../harness/helpers/settings.ts'
 import { until } from '../../harness/helpers/until.ts'
-
-const blocks = RECIPE_PAGES.flatMap(readCodeBlocks).filter(
-  ({ isMultiHost, language }) => !isMultiHost && ['js', 'sh'].includes(language),
-)
-const tested = new Set<string>()
-
-/**
- * The recipe with this text. All calls come before the tests, so that the last test knows which
- * recipes have a test.
- */
-function findRecipe(text: string): string {
-  const found = blocks.find(({ code }) => code.includes(text))
-  if (!found) throw new Error(`there is no recipe for one machine with '${text}'`)
-  tested.add(found.code)
-  return found.code
-}
 
 const PROCESS_COUNT = 10
 const REFRESH_COUNT = 100 * RUN_MULTIPLIER
@@ -37,7 +21,7 @@ const KILL_EVERY = 10
 /** For a busy machine. The processes do everything one after the other. */
 const TIMEOUT_MS = 300_000 * RUN_MULTIPLIER
 
-const loginRecipe = findRecipe('./provider.mjs')
+const loginRecipe = readSnippet('token-refresh-cli')
 test(
   `one login token: ${PROCESS_COUNT} processes refresh it ${REFRESH_COUNT} times, once each time, also if they are killed`,
   { timeout: TIMEOUT_MS },
@@ -134,7 +118,7 @@ test(
   },
 )
 
-const settingsRecipe = findRecipe('changeSettings')
+const settingsRecipe = readSnippet('settings-file')
 test('one writer for a settings file: no change is lost, and nobody reads half a file', async () => {
   const host = new Host('laptop')
   const CHANGES = 100
@@ -161,7 +145,7 @@ test('one writer for a settings file: no change is lost, and nobody reads half a
   })
 })
 
-const checkoutRecipe = findRecipe('git commit').replaceAll('\\\n', '')
+const checkoutRecipe = readSnippet('agent-commands').replaceAll('\\\n', '')
 const findLine = (text: string): string =>
   checkoutRecipe.split('\n').find((line) => line.includes(text))!
 
@@ -215,8 +199,4 @@ test('several agents in one checkout: each commit has the files of one agent', a
     .map((commit) => commit.trim().split(/\s+/))
   expect(commits.length).toBe(AGENTS * COMMITS)
   expect(commits.filter(([message, ...files]) => files.join() !== message)).toEqual([])
-})
-
-test('every program for one machine has a test above. Those in TypeScript run in test/docs', () => {
-  expect(blocks.filter(({ language, code }) => language === 'js' && !tested.has(code))).toEqual([])
 })

@@ -3,15 +3,13 @@
 import { Pool } from 'pg'
 import { describe, expect, test } from 'vitest'
 import { connect } from '../../../src/index.ts'
-import { readCodeBlocks, readPage } from '../../../tools/docs/pages.ts'
+import { readSnippet } from '../../../tools/docs/pages.ts'
 import { closeAfterTest } from '../../harness/helpers/cleanup.ts'
 import { Host, type Program } from '../../harness/helpers/host.ts'
 import { until } from '../../harness/helpers/until.ts'
 import { DatabaseServer, POSTGRES } from '../../harness/servers/database.ts'
 
-const PAGE = 'docs/recipes/outbox.md'
-const RECIPE = readCodeBlocks(PAGE)[0]!.code
-const TABLE = /`(outbox \(.*?\))`/.exec(readPage(PAGE))![1]!
+const RECIPE = readSnippet('outbox-relay')
 
 /**
  * On the host `stalling`, message 2 hangs until SIGTERM, and ignores its signal. The timer keeps the
@@ -37,7 +35,7 @@ async function startService(leaderName: string, publishTimeoutMs = 600_000) {
   const server = closeAfterTest(await DatabaseServer.start(POSTGRES))
   const url = `postgres://test@127.0.0.1:${server.port}/postgres`
   const pool = closeAfterTest(new Pool({ connectionString: url }).on('error', () => {}))
-  await pool.query(`CREATE TABLE ${TABLE}`)
+  await pool.query(readSnippet('outbox-table'))
   const { admin } = closeAfterTest(connect(url))
   const inspect = () => admin.inspect('outbox', { kind: 'election' })
   const startReplica = (name: string): Program =>

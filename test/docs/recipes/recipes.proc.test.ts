@@ -14,13 +14,7 @@ import { COMMANDS } from '../../../src/cli/commands/index.ts'
 import { redisGuard } from '../../../src/fencing/index.ts'
 import { connect } from '../../../src/index.ts'
 import { memoryBackend, type SimulatedTime, simulatedTime } from '../../../src/testing/index.ts'
-import {
-  type CodeBlock,
-  pages,
-  readCodeBlocks,
-  readPage,
-  RECIPE_SERVER,
-} from '../../../tools/docs/pages.ts'
+import { readSnippet, RECIPE_SERVER } from '../../../tools/docs/pages.ts'
 import { closeAfterTest } from '../../harness/helpers/cleanup.ts'
 import {
   createThreeHosts,
@@ -47,39 +41,11 @@ afterAll(async () => {
 })
 
 const withTestServer = (text: string): string => text.replaceAll(RECIPE_SERVER, server.url)
+const readRecipe = (id: string): string => withTestServer(readSnippet(id))
 
-const PAGES_WITH_OWN_TESTS = [
-  'docs/common-mistakes.md',
-  'docs/migrating.md',
-  'docs/recipes/transfer-between-accounts.md',
-  'docs/recipes/load-shedding.md',
-  'docs/recipes/outbox.md',
-  'docs/fencing-tokens.md',
-  'docs/frameworks.md',
-  'docs/graceful-shutdown.md',
-  'docs/process-exit.md',
-  'docs/backends/kubernetes.md',
-  'docs/recipes/oauth-token-refresh.md',
-]
-const blocks = pages
-  .flatMap(readCodeBlocks)
-  .filter(({ isMultiHost, page }) => isMultiHost && !PAGES_WITH_OWN_TESTS.includes(page))
-const tested = new Set<CodeBlock>()
-
-/**
- * The recipe of a page that contains this text. All calls come before the tests, so that the last
- * test knows which recipes have a test.
- */
-function findRecipe(page: string, phrase: string): string {
-  const found = blocks.find((block) => block.page === page && block.code.includes(phrase))
-  if (!found) throw new Error(`${page} has no recipe for several machines with '${phrase}'`)
-  tested.add(found)
-  return withTestServer(found.code)
-}
-
-/** The example of `holdfast COMMAND --help` whose description contains this text. */
-function findHelpExample(command: string, phrase: string): string {
-  return withTestServer(COMMANDS[command]!.examples.find(({ text }) => text.includes(phrase))!.line)
+/** The example of `holdfast COMMAND --help` that runs this script. */
+function findHelpExample(command: string, script: string): string {
+  return withTestServer(COMMANDS[command]!.examples.find(({ line }) => line.endsWith(script))!.line)
 }
 
 const readExample = (name: string): string =>
@@ -105,9 +71,6 @@ async function countWaiters(): Promise<number> {
 /** All hosts share this database, and nothing else. */
 const REDIS_COMMAND = `${REDIS_CLI} -p ${server.port}`
 
-// test/docs/recipes/scheduled-job.proc.test.ts runs it.
-findRecipe('docs/recipes/nightly-job.md', 'locks.job(')
-
 describe('a cron job once on three hosts', () => {
   /** @param start the job on one host */
   async function expectRunsOnce(start: (host: Host) => Program): Promise<void> {
@@ -129,7 +92,7 @@ describe('a cron job once on three hosts', () => {
     )
 
   const { env, job } = parseCrontab(
-    findRecipe('docs/recipes/crontab.md', 'holdfast run report')
+    readRecipe('crontab-report')
       .replace("'0 3 * * *'", '@daily')
       .replace('Europe/Berlin', NOON_TIME_ZONE),
   )
@@ -137,14 +100,12 @@ describe('a cron job once on three hosts', () => {
     await expectRunsOnce((host) => host.sh(job, env))
   })
 
-  const hourly = parseCrontab(
-    atNoon(findRecipe('docs/external-schedulers.md', 'holdfast run sync')),
-  )
+  const hourly = parseCrontab(atNoon(readRecipe('crontab-sync')))
   test('by the crontab of the guide', async () => {
     await expectRunsOnce((host) => host.sh(hourly.job.replace('sync.sh', 'job.sh'), hourly.env))
   })
 
-  const cronJob = findRecipe('docs/external-schedulers.md', 'kind: CronJob')
+  const cronJob = readRecipe('kubernetes-cronjob')
   test('by a Kubernetes CronJob, whose retry waits for the lease of a crashed pod', async () => {
     const parseList = (key: string): string[] =>
       JSON.parse(new RegExp(`${key}: (\\[.*\\])`).exec(cronJob)![1]!) as string[]
@@ -189,7 +150,7 @@ describe('a cron job once on three hosts', () => {
   })
 
   test('as --help has it', async () => {
-    await expectRunsOnce((host) => host.sh(atNoon(findHelpExample('run', 'three hosts'))))
+    await expectRunsOnce((host) => host.sh(atNoon(findHelpExample('run', './job.sh'))))
   })
 
   test('in the code of examples/cron.ts', async () => {
@@ -248,7 +209,7 @@ describe('one leader among three, and on SIGTERM the next one leads', () => {
 
   const SCHEDULER = `trap 'echo ends; exit 0' TERM; echo leads; while :; do sleep 0.02; done`
 
-  const yaml = findRecipe('docs/recipes/leader-among-pods.md', 'kind: Deployment')
+  const yaml = readRecipe('leader-deployment')
   test('by a Deployment', async () => {
     const command = JSON.parse(/command: (\[.*\])/.exec(yaml)![1]!) as string[]
     const [, name, value] = /env: \[\{ name: "(\w+)", value: "(.*)" \}\]/.exec(yaml)!
@@ -261,14 +222,14 @@ describe('one leader among three, and on SIGTERM the next one leads', () => {
   test('as --help has it', async () => {
     await expectHandovers(
       createThreeHosts().map((host) =>
-        host.writeScript('scheduler.sh', SCHEDULER).sh(findHelpExample('lead', 'pods')),
+        host.writeScript('scheduler.sh', SCHEDULER).sh(findHelpExample('lead', './scheduler.sh')),
       ),
       'leads',
       'ends',
     )
   })
 
-  const callbacks = findRecipe('docs/recipes/leader-among-pods.md', 'onStartedLeading')
+  const callbacks = readRecipe('leader-callbacks')
   test('with callbacks', async () => {
     const scheduler = `export const scheduler = { start: () => console.log('leads'), stop: () => console.log('ends') }`
     await expectHandovers(
@@ -297,8 +258,8 @@ const SHARD_CONSUMER = `
     console.log('stop', shard)
   }`
 
-const fixedShard = findRecipe('docs/sharding.md', 'process.env.SHARD')
-test('the opening example of sharding keeps a second worker of a shard on standby', async () => {
+const fixedShard = readRecipe('fixed-shard')
+test('a second worker of a fixed shard stays on standby', async () => {
   const start = (host: string, shard: string): Program =>
     new Host(host)
       .writeFile('consumer.mjs', SHARD_CONSUMER)
@@ -317,7 +278,7 @@ test('the opening example of sharding keeps a second worker of a shard on standb
 })
 
 // sharding.test.ts checks its properties on simulated time.
-const sharding = findRecipe('docs/sharding.md', 'rebalance')
+const sharding = readRecipe('shard-rebalancing')
 test('three workers share the shards, and take over from a killed and a stopped one', async () => {
   const code = sharding.replace('prefix:', "ttl: '5s', prefix:").replace('(1000)', '(100)')
   const workers = createThreeHosts().map((host) =>
@@ -344,7 +305,7 @@ test('three workers share the shards, and take over from a killed and a stopped 
   await waitForEvenShares([survivor])
 })
 
-const webServer = findRecipe('docs/recipes/one-request-per-user.md', 'createServer')
+const webServer = readRecipe('one-request-per-user')
 test('one request at a time for each user, in several web servers', async () => {
   const ports = await Promise.all([freePort(), freePort(), freePort()])
   for (const [index, host] of createThreeHosts().entries())
@@ -393,7 +354,7 @@ test('a web server reports a committed write as a success, even if its lease was
   expect({ body, stored: await database.get('points:ada') }).toEqual({ body: '1', stored: '1' })
 })
 
-const reservation = findRecipe('docs/recipes/reservation.md', './orders.mjs')
+const reservation = readRecipe('seat-reservation')
 describe('a reservation across two requests', () => {
   /** The buyer `slow` stalls before its write, until the test pushes to the list `resume`. */
   const ORDERS = `
@@ -480,7 +441,7 @@ describe('a reservation across two requests', () => {
   })
 })
 
-const workflow = findRecipe('docs/recipes/deploy-lock.md', 'GITHUB_ENV')
+const workflow = readRecipe('deploy-workflow')
 describe('a deploy lock across CI steps', () => {
   /** Runs each step in its own shell, as GitHub Actions does, and returns their results. */
   async function runPipeline(host: Host, deploy = 'true'): Promise<ExitResult[]> {
@@ -537,8 +498,8 @@ describe('a deploy lock across CI steps', () => {
 })
 
 test('a throttle in a shell runs its command once', async () => {
-  const line = findHelpExample('acquire', 'one alert')
-  expect(readPage('docs/recipes/throttling.md')).toContain(line)
+  const line = readSnippet('throttle-shell')
+  expect(COMMANDS['acquire']!.examples).toContainEqual(expect.objectContaining({ line }))
   const results = await Promise.all(
     createThreeHosts().map(
       (host) =>
@@ -582,20 +543,20 @@ describe('short recipes, on three hosts at the same time', () => {
     return results.flatMap(({ stdout }) => stdout.split('\n').filter((line) => line !== ''))
   }
 
-  const payment = findRecipe('docs/recipes/idempotent-payments.md', './provider.mjs')
+  const payment = readRecipe('idempotent-payment')
   test('a payment runs once', async () => {
     const provider = `export const charge = async ({ idempotencyKey }) => console.log(idempotencyKey)`
     expect(await runOnThreeHosts(payment, 'provider.mjs', provider)).toEqual(['invoice:42'])
   })
 
-  const cache = findRecipe('docs/recipes/cache-stampede.md', './prices.mjs')
+  const cache = readRecipe('cache-stampede')
   test('a cache is filled once', async () => {
     const pricesModule = `export async function makePrices() { console.log('makes'); await new Promise((done) => setTimeout(done, 200)); return 7 }`
     const driver = `\nconst all = await Promise.all([prices(), prices()]); if (all.join() !== '7,7') throw all; process.exit()`
     expect(await runOnThreeHosts(cache, 'prices.mjs', pricesModule, driver)).toEqual(['makes'])
   })
 
-  const throttle = findRecipe('docs/recipes/throttling.md', './webhooks.mjs')
+  const throttle = readRecipe('throttle-webhook')
   test('a throttle sends one webhook for each customer, even after the sender has exited', async () => {
     const webhooks = `export const sendWebhook = async (customer) => console.log(customer)`
     const driver = `\nfor (const each of ['ada', 'bob', 'ada']) await notify(each); await locks.close()`
@@ -606,7 +567,7 @@ describe('short recipes, on three hosts at the same time', () => {
     expect(await locks.tryAcquire('webhook:ada')).toBeUndefined()
   })
 
-  const paidApiRecipe = findRecipe('docs/recipes/concurrency-limit.md', './paid-api.mjs')
+  const paidApiRecipe = readRecipe('concurrency-limit')
   test('two calls to a paid API at a time', async () => {
     const api = `import { work } from './counts.mjs'\nexport const ask = () => work('calls')`
     const driver = `\nconsole.log(Math.max(...(await Promise.all([1, 2, 3, 4].map(askInTurn)))) <= 2); process.exit()`
@@ -617,7 +578,7 @@ describe('short recipes, on three hosts at the same time', () => {
     ])
   })
 
-  const tenants = findRecipe('docs/recipes/bullmq-tenants.md', './mail.mjs')
+  const tenants = readRecipe('bullmq-tenants')
   test('one job at a time for each tenant', async () => {
     const mail = `import { work } from './counts.mjs'
       export const send = async ({ data }) => console.log('sent', data.tenant, await work(data.tenant))`
@@ -636,7 +597,7 @@ describe('short recipes, on three hosts at the same time', () => {
 })
 
 describe('operating and testing a job', () => {
-  const commands = findRecipe('docs/job-operations.md', 'holdfast job pause')
+  const commands = readRecipe('job-commands')
   test('each command works', async () => {
     const [host] = createThreeHosts()
     const job = locks.job('invoices', { cron: '@yearly' }, () => {}).start()
@@ -652,7 +613,7 @@ describe('operating and testing a job', () => {
     )
   })
 
-  const rerun = findRecipe('docs/job-operations.md', '--scheduled-at')
+  const rerun = readRecipe('job-rerun')
   test('an earlier night runs again', async () => {
     const [host] = createThreeHosts()
     const nights: Date[] = []
@@ -665,7 +626,7 @@ describe('operating and testing a job', () => {
     expect(nights).toContainEqual(new Date('2026-01-05T02:00Z'))
   })
 
-  const unitTest = findRecipe('docs/scheduled-jobs.md', 'useFakeTimers')
+  const unitTest = readRecipe('job-unit-test')
   test('the unit test passes', async () => {
     const [host] = createThreeHosts()
     host.writeFile('job.test.mts', unitTest)
@@ -686,7 +647,7 @@ describe('operating and testing a job', () => {
 const connectForTest = (target: string | Redis) => closeAfterTest(connect(target))
 
 describe('renewing and releasing by workflow ID', () => {
-  const recipe = findRecipe('docs/recipes/workflow-id.md', 'acquireFor')
+  const recipe = readRecipe('workflow-id')
   const load = () =>
     runModule<'acquireFor' | 'renewFor' | 'releaseFor'>(recipe, {
       Redis,
@@ -724,7 +685,7 @@ describe('renewing and releasing by workflow ID', () => {
 })
 
 describe('holding a lock while work makes progress', () => {
-  const recipe = findRecipe('docs/recipes/renew-on-progress.md', 'importAll')
+  const recipe = readRecipe('renew-on-progress')
 
   test('excludes a rival during each batch, and then releases', async () => {
     const rivals: unknown[] = []
@@ -767,7 +728,7 @@ describe('holding a lock while work makes progress', () => {
 })
 
 describe('learning the role at startup', () => {
-  const recipe = findRecipe('docs/recipes/leader-or-follower.md', 'roleKnown')
+  const recipe = readRecipe('leader-or-follower')
 
   const createHost = (name: string, code = recipe): Host =>
     new Host(name)
@@ -840,7 +801,7 @@ describe('learning the role at startup', () => {
 })
 
 describe('failing open', () => {
-  const recipe = findRecipe('docs/recipes/fail-open.md', 'withOptionalLock')
+  const recipe = readRecipe('fail-open')
   async function load(url: string, wait: string) {
     const scope = { connect: () => connectForTest(url), console: { warn() {} } }
     const code = recipe.replace(`'2s'`, `'${wait}'`)
@@ -870,10 +831,4 @@ describe('failing open', () => {
     await expect((await load(server.url, '1m'))('prices', work)).rejects.toBe(error)
     expect(work).toHaveBeenCalledTimes(1)
   })
-})
-
-test('every recipe for several machines has a test above', () => {
-  expect(
-    blocks.filter((block) => !tested.has(block)).map(({ page, line }) => `${page}:${line}`),
-  ).toEqual([])
 })

@@ -1,13 +1,12 @@
-/** Runs the example "Rolling reboots" of docs/semaphores.md on simulated time. */
+/** Runs the snippet for rolling reboots on simulated time. */
 
 import { expect, test } from 'vitest'
 import { createWorld } from '../../harness/helpers/world.ts'
-import { findExample } from './helpers/locked-call.ts'
-import { runModule } from './helpers/run-module.ts'
+import { readAsJavaScript, runModule } from './helpers/run-module.ts'
 
 test('two of five hosts reboot, and the next one only after one of them is back', async () => {
   const { time, createProcess } = createWorld()
-  const code = findExample('docs/semaphores.md', 'takeRebootSlot')
+  const code = readAsJavaScript('rolling-reboot')
   async function takeSlotAndExit() {
     const { locks } = createProcess()
     const { takeRebootSlot } = await runModule<'takeRebootSlot'>(code, { locks })

@@ -9,7 +9,7 @@ import { join } from 'node:path'
 import { setTimeout as sleep } from 'node:timers/promises'
 import { afterAll, beforeAll, describe, expect, onTestFinished, test } from 'vitest'
 import { connect, type Locks } from '../../../src/index.ts'
-import { RECIPE_SERVER, readCodeBlocks } from '../../../tools/docs/pages.ts'
+import { RECIPE_SERVER, readSnippet } from '../../../tools/docs/pages.ts'
 import { FakeClock } from '../../harness/clocks/fake-clock.ts'
 import { closeAfterTest } from '../../harness/helpers/cleanup.ts'
 import { createThreeHosts, Host, type Program } from '../../harness/helpers/host.ts'
@@ -20,7 +20,7 @@ import { freePort } from '../../harness/servers/free-port.ts'
 import { RedisServer } from '../../harness/servers/redis.ts'
 import { NIGHTLY, adaptNightlyJob, makeReportDue } from './helpers/nightly-job.ts'
 
-const RECIPE = readCodeBlocks('docs/recipes/nightly-job.md')[0]!
+const RECIPE = readSnippet('nightly-job')
 
 /** An operator should see no stack trace in the log if nothing is wrong. */
 const STACK_TRACE = /^\s+at /m
@@ -48,7 +48,7 @@ class NightlyScenario {
     onTestFinished(() => rmSync(this.#folder, { recursive: true, force: true }))
     const localHost = new Host('one')
     this.#hosts = url.startsWith('file:') ? [localHost, localHost, localHost] : createThreeHosts()
-    const code = adaptNightlyJob(RECIPE.code)
+    const code = adaptNightlyJob(RECIPE)
       .replace(`'${RECIPE_SERVER}', {`, `'${url}', { ttl: '${ttl}', prefix: '${this.#prefix}',`)
       .replace(NIGHTLY.cron, cron)
     for (const host of new Set(this.#hosts)) host.writeFile('program.mjs', code)

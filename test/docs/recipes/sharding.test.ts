@@ -1,4 +1,4 @@
-/** Runs the program of docs/sharding.md on simulated time. recipes.proc.test.ts runs it on Redis. */
+/** Runs the program that assigns shards on simulated time. recipes.proc.test.ts runs it on Redis. */
 
 import assert from 'node:assert/strict'
 import { EventEmitter, once } from 'node:events'
@@ -6,7 +6,7 @@ import { compileFunction } from 'node:vm'
 import { afterEach, expect, test } from 'vitest'
 import { connect, type ConnectOptions } from '../../../src/index.ts'
 import { type Backend, memoryBackend, simulatedTime } from '../../../src/testing/index.ts'
-import { readCodeBlocks } from '../../../tools/docs/pages.ts'
+import { readSnippet } from '../../../tools/docs/pages.ts'
 
 const SHARD_COUNT = 12
 const TTL_MS = 30_000
@@ -15,8 +15,7 @@ const DRAIN_MS = 1500
 /** Enough to notice a change, drain a shard and acquire it elsewhere. */
 const REBALANCE_MS = 5000
 
-const program = readCodeBlocks('docs/sharding.md').find(({ code }) => code.includes('rebalance'))!
-const body = program.code.replaceAll(/^import .*$/gm, '')
+const body = readSnippet('shard-rebalancing').replaceAll(/^import .*$/gm, '')
 const runProgram = compileFunction(
   `return async ({ connect, consume, sleep, process, console }) => {${body}\n}`,
 )() as (scope: object) => Promise<void>

@@ -3,10 +3,11 @@
 import { Redis } from 'ioredis'
 import { beforeEach, describe, expect, test } from 'vitest'
 import { connect } from '../../../src/index.ts'
+import { readSnippet } from '../../../tools/docs/pages.ts'
 import { closeAfterFile } from '../../harness/helpers/cleanup.ts'
 import { Host } from '../../harness/helpers/host.ts'
 import { RedisServer } from '../../harness/servers/redis.ts'
-import { readRecipe, revoke } from './helpers/replica.ts'
+import { revoke } from './helpers/replica.ts'
 
 const server = closeAfterFile(await RedisServer.start())
 const operator = closeAfterFile(connect(server.url))
@@ -14,7 +15,7 @@ const env = { HOLDFAST_URL: server.url }
 const database = closeAfterFile(new Redis(server.port))
 beforeEach(() => database.flushall())
 
-const podCommand = /command: (\[.*\])/.exec(readRecipe('kind: Deployment'))![1]!
+const podCommand = /command: (\[.*\])/.exec(readSnippet('leader-deployment'))![1]!
 
 describe.each([
   {
@@ -25,7 +26,9 @@ describe.each([
   },
   {
     title: 'a coding agent',
-    line: /holdfast run .*/.exec(readRecipe('my-app/packages'))![0].replace(' --url file:', ''),
+    line: /holdfast run .*npm install.*/
+      .exec(readSnippet('agent-commands'))![0]
+      .replace(' --url file:', ''),
     name: 'my-app/packages',
     kind: 'lock',
   },
@@ -57,7 +60,7 @@ function isAlive(pid: number): boolean {
 }
 
 test("a pipeline that has lost its lease fails before it deploys, and keeps its rival's lock", async () => {
-  const steps = readRecipe('GITHUB_ENV').match(/holdfast (renew|release) .*/g)!
+  const steps = readSnippet('deploy-workflow').match(/holdfast (renew|release) .*/g)!
   const { token } = await operator.acquire('deploy', { detached: true, ttl: '1h' })
   await revoke(operator, 'deploy')
   const rival = await operator.acquire('deploy', { detached: true, ttl: '1h' })

@@ -1,5 +1,5 @@
 /**
- * Runs the recipes on simulated time, with the client of docs/production.md in place of their own.
+ * Runs the recipes on simulated time, with the client for production in place of their own.
  * Their work outlasts that client's `wait` and `maxHold`, throws, or loses its lease.
  */
 
@@ -7,6 +7,7 @@ import { DatabaseSync } from 'node:sqlite'
 import { describe, expect, test, vi } from 'vitest'
 import { connect, type ConnectOptions, httpStatus, LeaseLostError } from '../../../src/index.ts'
 import { memoryBackend, simulatedTime } from '../../../src/testing/index.ts'
+import { readSnippet } from '../../../tools/docs/pages.ts'
 import { closeAfterTest } from '../../harness/helpers/cleanup.ts'
 import { PRODUCTION_OPTIONS } from '../../harness/helpers/production-options.ts'
 import {
@@ -14,7 +15,6 @@ import {
   callConcurrently,
   fail,
   getOutcome,
-  readRecipe,
   revoke,
   startReplica,
 } from './helpers/replica.ts'
@@ -79,21 +79,21 @@ test('a nightly job is retried after it throws, and then runs once for ten minut
       getOutcome(service.work(10 * MINUTE_MS, signal)).then(onFinished),
     )
     .mockImplementationOnce(fail)
-  await service.startTwo(readRecipe('makeReport'), { makeReport })
+  await service.startTwo(readSnippet('nightly-job'), { makeReport })
   expect(await service.time.runUntilSettled(finished, 25 * 60 * MINUTE_MS)).toBe('done')
   await service.time.advance(10 * MINUTE_MS)
   expect(makeReport).toHaveBeenCalledTimes(2)
 })
 
 describe.each([
-  { title: 'a leader', phrase: '() => scheduler.start()', name: 'scheduler' },
-  { title: 'a leader that reports its role', phrase: 'roleKnown', name: 'scheduler' },
-  { title: 'the owner of a fixed shard', phrase: 'process.env.SHARD', name: 'shard:0' },
-])('$title', ({ phrase, name }) => {
+  { title: 'a leader', id: 'leader-callbacks', name: 'scheduler' },
+  { title: 'a leader that reports its role', id: 'leader-or-follower', name: 'scheduler' },
+  { title: 'the owner of a fixed shard', id: 'fixed-shard', name: 'shard:0' },
+])('$title', ({ id, name }) => {
   function start(service: Service, host: string, isBroken = () => false): Promise<unknown> {
     const work = (signal: AbortSignal) => service.work(60 * MINUTE_MS, signal)
     let term: AbortController
-    return service.start(readRecipe(phrase), {
+    return service.start(readSnippet(id), {
       hostname: () => host,
       consume: (_shard: number, { signal }: Context) => (isBroken() ? fail() : work(signal)),
       scheduler: {
@@ -133,7 +133,7 @@ test.each([12, 200])(
   '%i shards keep running for minutes, and only a lost one restarts',
   async (count) => {
     const service = new Service()
-    void service.startTwo(readRecipe('rebalance').replace('= 12', `= ${count}`), {
+    void service.startTwo(readSnippet('shard-rebalancing').replace('= 12', `= ${count}`), {
       sleep: (ms: number) => service.sleep(ms),
       consume: (_shard: number, { signal }: Context) => service.work(60 * MINUTE_MS, signal),
     })
@@ -149,7 +149,7 @@ test.each([12, 200])(
 )
 
 describe('a concurrency limit', () => {
-  const recipe = readRecipe('askInTurn')
+  const recipe = readSnippet('concurrency-limit')
 
   test('holds for slow calls to an API that cannot abort them', async () => {
     const service = new Service()
@@ -178,7 +178,7 @@ test("with the recipe's own options, a user's request outlasts a crashed replica
   await service.settle(service.connect({ runtime }).acquire('user:ada'))
   runtime.kill()
   const response = { writeHead: () => response, end: vi.fn<(body: string) => void>() }
-  await service.start(readRecipe("headers['x-user']"), {
+  await service.start(readSnippet('one-request-per-user'), {
     connect: (_redis: unknown, options: ConnectOptions) => service.connect(options),
     httpStatus,
     LeaseLostError,
@@ -195,7 +195,7 @@ test("with the recipe's own options, a user's request outlasts a crashed replica
 
 describe('an import', () => {
   const start = (service: Service) =>
-    service.startTwo<'importAll'>(readRecipe('importAll'), {
+    service.startTwo<'importAll'>(readSnippet('renew-on-progress'), {
       saveBatch: (ms: number) => (ms ? service.work(ms) : fail()),
     })
 
@@ -228,7 +228,7 @@ describe('a cache', () => {
     const makePrices = vi
       .fn<() => Promise<string>>(async () => 'new')
       .mockImplementationOnce(() => service.sleep(90_000).then(() => 'old'))
-    const [a, b] = await service.startTwo<'prices'>(readRecipe('makePrices'), {
+    const [a, b] = await service.startTwo<'prices'>(readSnippet('cache-stampede'), {
       createKeyv: () => Object.assign(cache, { on() {} }),
       makePrices,
     })
@@ -243,7 +243,7 @@ describe('a cache', () => {
 })
 
 describe('an optional lock', () => {
-  const recipe = readRecipe('withOptionalLock')
+  const recipe = readSnippet('fail-open')
 
   test('does not fail open under overload', async () => {
     const service = new Service()
@@ -275,7 +275,7 @@ describe("a tenant's jobs", () => {
   /** Passes one job to the processor of a new worker. under-load.proc.test.ts uses BullMQ itself. */
   const runJob = (service: Service, ms: number): Promise<unknown> =>
     new Promise((resolve) => {
-      void service.start(readRecipe('./mail.mjs'), {
+      void service.start(readSnippet('bullmq-tenants'), {
         send: (_job: unknown, signal?: AbortSignal) => service.work(ms, signal),
         Worker: function (_queue: string, processJob: (job: object) => Promise<unknown>) {
           resolve(processJob({ data: { tenant: 'ada' } }))
@@ -305,7 +305,7 @@ describe("a tenant's jobs", () => {
 describe('an OAuth refresh that takes 90 seconds', () => {
   function start(service: Service) {
     let stored = '{ "access": "old" }'
-    return service.startTwo<'newToken'>(readRecipe('newToken'), {
+    return service.startTwo<'newToken'>(readSnippet('token-refresh-cli'), {
       homedir: String,
       join: String,
       readFileSync: () => stored,
@@ -353,7 +353,7 @@ describe('an OAuth refresh on a server that takes 90 seconds', () => {
       return { rows, rowCount: database.prepare('SELECT changes() AS count').get()!['count'] }
     }
     const [a, b] = await service.startTwo<'readLogin' | 'refreshLogin'>(
-      readRecipe('refreshLogin'),
+      readSnippet('token-refresh-server'),
       { pool: { query }, refresh: () => service.work(90_000).then(() => rotated) },
     )
     return { service, database, a, b }

@@ -3,15 +3,15 @@
 import { Redis } from 'ioredis'
 import { Pool } from 'pg'
 import { describe, expect, test } from 'vitest'
-import { RECIPE_SERVER, readCodeBlocks } from '../../../tools/docs/pages.ts'
+import { RECIPE_SERVER, readSnippet } from '../../../tools/docs/pages.ts'
 import { closeAfterTest } from '../../harness/helpers/cleanup.ts'
 import { Host, type Program } from '../../harness/helpers/host.ts'
 import { DatabaseServer, POSTGRES } from '../../harness/servers/database.ts'
 import { RedisServer } from '../../harness/servers/redis.ts'
 
-const [TRANSFER, ON_POSTGRES, ON_REDIS] = readCodeBlocks(
-  'docs/recipes/transfer-between-accounts.md',
-).map(({ code }) => code) as [string, string, string]
+const TRANSFER = readSnippet('account-transfer')
+const ON_POSTGRES = readSnippet('balances-postgres')
+const ON_REDIS = readSnippet('balances-redis')
 
 /** The paused transfer goes from `a` to `b`, while the other replicas move money from `b` to `c`. */
 const IDS = ['a', 'b', 'c', '0', '1', '2', '3', '4', '5', '6', '7']

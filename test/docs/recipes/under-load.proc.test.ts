@@ -1,5 +1,5 @@
 /**
- * Runs the recipes on Redis and on local files, with the client of docs/production.md. Two replicas
+ * Runs the recipes on Redis and on local files, with the client for production. Two replicas
  * get 500 concurrent calls, on one name or on many, and their work throws or loses its lease.
  */
 
@@ -17,7 +17,7 @@ import { Redis } from 'ioredis'
 import { beforeEach, describe, expect, onTestFinished, test, vi } from 'vitest'
 import { redisGuard } from '../../../src/fencing/index.ts'
 import { connect, httpStatus, LeaseLostError } from '../../../src/index.ts'
-import { RECIPE_SERVER } from '../../../tools/docs/pages.ts'
+import { RECIPE_SERVER, readSnippet } from '../../../tools/docs/pages.ts'
 import { closeAfterFile, closeAfterTest } from '../../harness/helpers/cleanup.ts'
 import { Host } from '../../harness/helpers/host.ts'
 import { PRODUCTION_OPTIONS } from '../../harness/helpers/production-options.ts'
@@ -27,7 +27,6 @@ import {
   callConcurrently,
   fail,
   getOutcome,
-  readRecipe,
   revoke,
   startReplica,
 } from './helpers/replica.ts'
@@ -42,8 +41,8 @@ const connectReplica = (target: string | Redis) =>
   closeAfterTest(connect(target, { ...PRODUCTION_OPTIONS, wait: '4m' }))
 const openRedis = (): Redis => closeAfterTest(new Redis(server.port))
 
-const start = <Name extends string = never>(phrase: string, scope: object) =>
-  startReplica<Name>(readRecipe(phrase).replaceAll(RECIPE_SERVER, server.url), {
+const start = <Name extends string = never>(snippetId: string, scope: object) =>
+  startReplica<Name>(readSnippet(snippetId).replaceAll(RECIPE_SERVER, server.url), {
     connect: connectReplica,
     httpStatus,
     LeaseLostError,
@@ -53,8 +52,8 @@ const start = <Name extends string = never>(phrase: string, scope: object) =>
     ...scope,
   })
 
-const startTwo = <Name extends string = never>(phrase: string, scope: object = {}) =>
-  Promise.all([start<Name>(phrase, scope), start<Name>(phrase, scope)])
+const startTwo = <Name extends string = never>(snippetId: string, scope: object = {}) =>
+  Promise.all([start<Name>(snippetId, scope), start<Name>(snippetId, scope)])
 
 /** Serves a recipe's handler on a loopback port, and returns the URL. */
 async function serve(handle: RequestListener): Promise<string> {
@@ -66,7 +65,7 @@ async function serve(handle: RequestListener): Promise<string> {
 
 describe('a cache', () => {
   const startCaches = (makePrices: () => Promise<unknown>) =>
-    startTwo<'prices'>('makePrices', {
+    startTwo<'prices'>('cache-stampede', {
       createKeyv: (url: string) => closeAfterTest(createKeyv(url)),
       makePrices,
     })
@@ -88,7 +87,7 @@ describe('a cache', () => {
 
   test('survives the loss of its connection', async () => {
     const own = closeAfterTest(await RedisServer.start())
-    const { prices } = await start<'prices'>('makePrices', {
+    const { prices } = await start<'prices'>('cache-stampede', {
       createKeyv: () => closeAfterTest(createKeyv(own.url)),
       makePrices: async () => 7,
     })
@@ -111,7 +110,7 @@ describe('a cache', () => {
 
 test('a concurrency limit holds while some calls throw', async () => {
   let running = 0
-  const replicas = await startTwo<'askInTurn'>('askInTurn', {
+  const replicas = await startTwo<'askInTurn'>('concurrency-limit', {
     async ask(index: number) {
       running += 1
       const isWithinLimit = running <= 2
@@ -127,7 +126,7 @@ test('a concurrency limit holds while some calls throw', async () => {
 })
 
 describe('a payment', () => {
-  const phrase = 'await charge('
+  const snippetId = 'idempotent-payment'
 
   test.each([1, 250])(
     'is made once for each of %i invoices, after a failed attempt',
@@ -136,7 +135,7 @@ describe('a payment', () => {
       // The recipe is a script. Here, its runs share the connections of two replicas.
       const replicas = [connectReplica(server.url), connectReplica(server.url)]
       const outcomes = await callConcurrently(replicas, (locks, index) =>
-        start(phrase, {
+        start(snippetId, {
           charge,
           process: { argv: ['', '', Math.floor(index / 2) % count] },
           connect: () => ({ run: locks.run.bind(locks), close() {} }),
@@ -159,9 +158,9 @@ describe('a payment', () => {
     async function charge({ idempotencyKey }: { idempotencyKey: string }): Promise<void> {
       if (keys.push(idempotencyKey) > 1) return
       await revoke(operator, 'invoice:42')
-      await start(phrase, { charge })
+      await start(snippetId, { charge })
     }
-    await getOutcome(start(phrase, { charge }))
+    await getOutcome(start(snippetId, { charge }))
     expect(keys).toEqual(['invoice:42', 'invoice:42'])
   })
 })
@@ -169,7 +168,7 @@ describe('a payment', () => {
 describe('one request at a time', () => {
   const startServer = (createGuard: (redis: Redis) => object = redisGuard) =>
     new Promise<string>((resolve) => {
-      void start("headers['x-user']", {
+      void start('one-request-per-user', {
         redisGuard: createGuard,
         createServer: (handle: RequestListener) => ({
           listening: true,
@@ -212,7 +211,7 @@ describe('one request at a time', () => {
 describe('a reservation', () => {
   async function startShop(orders: object = {}) {
     const app = Object.assign(express().set('env', 'test'), { listen: () => ({ listening: true }) })
-    await start('sellIfUnsold', {
+    await start('seat-reservation', {
       express: Object.assign(() => app, { json: express.json }),
       isSold: (seat: string) => database.exists(`sold:${seat}`),
       sellIfUnsold: (seat: string) => database.set(`sold:${seat}`, 'yes', 'NX'),
@@ -251,7 +250,7 @@ describe('a reservation', () => {
 
 describe('a workflow', () => {
   const startWith = (redis: Redis) =>
-    start<'acquireFor'>('acquireFor', {
+    start<'acquireFor'>('workflow-id', {
       connect: () => connectReplica(server.url),
       Redis: function () {
         return redis
@@ -260,7 +259,7 @@ describe('a workflow', () => {
 
   test.each([1, 250])('is the only holder of each of %i names', async (count) => {
     const outcomes = await callConcurrently(
-      await startTwo<'acquireFor'>('acquireFor'),
+      await startTwo<'acquireFor'>('workflow-id'),
       ({ acquireFor }, index) => acquireFor(`site:${Math.floor(index / 2) % count}`, index),
     )
     expect(outcomes).toEqual({ true: count, false: CALLER_COUNT - count })
@@ -291,7 +290,7 @@ describe('a workflow', () => {
 test.each([1, 250])(
   'a throttle tries one webhook for each of %i customers, even if it throws',
   async (count) => {
-    const replicas = await startTwo<'notify'>('sendWebhook', { sendWebhook: fail })
+    const replicas = await startTwo<'notify'>('throttle-webhook', { sendWebhook: fail })
     const outcomes = await callConcurrently(replicas, ({ notify }, index) =>
       notify(Math.floor(index / 2) % count),
     )
@@ -301,7 +300,7 @@ test.each([1, 250])(
 
 test('an optional lock fails open for every caller, on a hot name and on many names', async () => {
   const dying = closeAfterTest(await RedisServer.start())
-  const replicas = await startTwo<'withOptionalLock'>('withOptionalLock', {
+  const replicas = await startTwo<'withOptionalLock'>('fail-open', {
     connect: () => connectReplica(dying.url),
   })
   for (const [index, { withOptionalLock }] of replicas.entries())
@@ -320,7 +319,7 @@ test.each([1, 250])(
     const busy = new Set<number>()
     const queue = new Queue('mail', { connection: { url: server.url } })
     onTestFinished(() => queue.close())
-    await startTwo('./mail.mjs', {
+    await startTwo('bullmq-tenants', {
       Worker: function (...args: ConstructorParameters<typeof Worker>) {
         const worker = new Worker(...args)
         onTestFinished(() => worker.close())
@@ -348,11 +347,11 @@ test.each([1, 250])(
 )
 
 describe('a CLI tool', () => {
-  async function startTool<Name extends string>(name: Name, scope: object = {}) {
+  async function startTool<Name extends string>(snippetId: string, name: Name, scope: object = {}) {
     const { home } = new Host('laptop')
     const directory = join(home, '.my-tool')
     mkdirSync(directory)
-    const instances = await startTwo<Name>(name, {
+    const instances = await startTwo<Name>(snippetId, {
       existsSync,
       readFileSync,
       renameSync,
@@ -366,7 +365,7 @@ describe('a CLI tool', () => {
   }
 
   test('keeps every change of its settings, also an async one, but none that throws', async () => {
-    const { instances, directory } = await startTool('changeSettings')
+    const { instances, directory } = await startTool('settings-file', 'changeSettings')
     const outcomes = await callConcurrently(instances, ({ changeSettings }, index) =>
       changeSettings((settings: Record<number, boolean>) => {
         if (index >= 250) return nextTurn().then(() => (settings[index] = true))
@@ -384,7 +383,7 @@ describe('a CLI tool', () => {
     const refresh = vi
       .fn<() => Promise<object>>(async () => ({ access: 'new' }))
       .mockImplementationOnce(fail)
-    const { instances, directory } = await startTool('newToken', { refresh })
+    const { instances, directory } = await startTool('token-refresh-cli', 'newToken', { refresh })
     writeFileSync(join(directory, 'token.json'), '{ "access": "old" }')
     const outcomes = await callConcurrently(instances, async ({ newToken }) =>
       JSON.stringify(await newToken({ access: 'old' })),
@@ -406,7 +405,7 @@ test('a service refreshes each login once, after a failed attempt', async () => 
     .fn<(token: string) => Promise<object>>(async (token) => ({ access: token, refresh: 'next' }))
     .mockImplementationOnce(fail)
   // The test's client has a longer `wait`, for busy machines.
-  const recipe = readRecipe('refreshLogin').replace(`wait: '30s', `, '')
+  const recipe = readSnippet('token-refresh-server').replace(`wait: '30s', `, '')
   const scope = { connect: () => connectReplica(server.url), pool: { query }, refresh }
   const replicas = await Promise.all([1, 2].map(() => startReplica<'refreshLogin'>(recipe, scope)))
   const outcomes = await callConcurrently(replicas, async ({ refreshLogin }, index) => {

@@ -1,22 +1,13 @@
 /** The tests for each example that does the application's work under a lock for an ID. */
 
-import { stripTypeScriptTypes } from 'node:module'
 import { expect, onTestFinished, test } from 'vitest'
 import { connect, type ConnectOptions, type Locks, subscribe } from '../../../../src/index.ts'
-import { readCodeBlocks } from '../../../../tools/docs/pages.ts'
 import { closeAfterTest } from '../../../harness/helpers/cleanup.ts'
 import { PRODUCTION_OPTIONS } from '../../../harness/helpers/production-options.ts'
 import { until } from '../../../harness/helpers/until.ts'
 import { RedisServer } from '../../../harness/servers/redis.ts'
 
 const CALLER_COUNT = 500
-
-/** Returns the first block of a page that contains the text, as JavaScript. */
-export function findExample(page: string, text: string): string {
-  const block = readCodeBlocks(page).find(({ code }) => code.includes(text))
-  if (!block) throw new Error(`${page} has no example with '${text}'`)
-  return stripTypeScriptTypes(block.code)
-}
 
 export function connectForProduction(url: string, options?: ConnectOptions): Locks {
   return closeAfterTest(connect(url, { ...PRODUCTION_OPTIONS, ...options }))

@@ -2,19 +2,9 @@
 
 import { EventEmitter } from 'node:events'
 import type { Locks, QueueOptions } from '../../../../src/index.ts'
-import { RECIPE_PAGES, readCodeBlocks } from '../../../../tools/docs/pages.ts'
 import { runModule } from './run-module.ts'
 
 export const CALLER_COUNT = 500
-
-const blocks = [...new Set([...RECIPE_PAGES, 'docs/sharding.md'])].flatMap(readCodeBlocks)
-
-/** Returns the only recipe that contains `phrase`. */
-export function readRecipe(phrase: string): string {
-  const found = blocks.filter(({ code }) => code.includes(phrase))
-  if (found.length !== 1) throw new Error(`${found.length} recipes contain '${phrase}'`)
-  return found[0]!.code
-}
 
 /** Runs a recipe with a `process` and a `console` of its own. */
 export function startReplica<Name extends string = never>(code: string, scope: object) {

@@ -1,4 +1,11 @@
+import { stripTypeScriptTypes } from 'node:module'
 import { compileFunction } from 'node:vm'
+import { readSnippet } from '../../../../tools/docs/pages.ts'
+
+/** Returns a snippet without its types, as {@link runModule} needs it. */
+export function readAsJavaScript(id: string): string {
+  return stripTypeScriptTypes(readSnippet(id))
+}
 
 /**
  * Runs a JavaScript block of the docs in the test's process, and returns its exported functions.
