@@ -3,7 +3,7 @@
 import { createSharedRequest } from '../command.ts'
 import type { LockRequest } from '../contract.ts'
 import type { ClientServices } from '../core/client-services.ts'
-import type { CallHandler } from '../core/dispatch/dispatcher.ts'
+import type { CallHandler } from '../core/dispatch/call.ts'
 import { getErrorMessage } from '../errors/error-info.ts'
 import { BackendError, HoldfastError, UnavailableError } from '../errors/errors.ts'
 import { DISTANT_PAST, msBetween, type TimeoutInstant } from '../runtime/instant.ts'

@@ -10,7 +10,7 @@
 import { createSharedRequest } from '../command.ts'
 import type { RequestSnapshot, QueueSnapshot } from '../contract.ts'
 import type { ClientServices } from '../core/client-services.ts'
-import type { Call } from '../core/dispatch/dispatcher.ts'
+import type { Call } from '../core/dispatch/call.ts'
 import { inspectQueue, pollQueueSnapshots } from '../core/inspect.ts'
 import type { LeaseHandle } from '../core/lease/lease-handle.ts'
 import { formatOwner } from '../core/request/format-owner.ts'

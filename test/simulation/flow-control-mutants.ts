@@ -3,6 +3,7 @@
 import type { Mutant } from './mutant.ts'
 
 const BARRIER = 'core/dispatch/release-barrier.ts'
+const CALL_QUEUE = 'core/dispatch/call-queue.ts'
 const DISPATCHER = 'core/dispatch/dispatcher.ts'
 const LOCAL_QUEUE = 'core/wait/local-queue.ts'
 
@@ -93,9 +94,9 @@ export const flowControlMutants: readonly Mutant[] = [
     patches: [
       {
         file: DISPATCHER,
-        find: '    this.#settle(call)\n    call.handler.onError(error)',
+        find: '    this.#queue.settle(call)\n    call.handler.onError(error)',
         replace:
-          "    this.#freeSlot(call)\n    call.isSettled = call.command?.op !== 'release'\n    if (call.isSettled) this.#settle(call)\n    call.handler.onError(error)",
+          "    this.#queue.freeSlot(call)\n    call.isSettled = call.command?.op !== 'release'\n    if (call.isSettled) this.#queue.settle(call)\n    call.handler.onError(error)",
       },
     ],
     maxSeeds: 600,
@@ -105,10 +106,10 @@ export const flowControlMutants: readonly Mutant[] = [
     description: 'a command that has timed out or lost its connection keeps its slot in the window',
     patches: [
       {
-        file: DISPATCHER,
-        find: '    if (call.backlogNode) this.#dequeue(call)\n    this.#freeSlot(call)\n',
+        file: CALL_QUEUE,
+        find: '    if (call.backlogNode) this.#dequeue(call)\n    this.freeSlot(call)\n',
         replace:
-          '    if (call.backlogNode) this.#dequeue(call)\n    if (!call.wasInterrupted && !call.inFlightNode?.isLinked) this.#freeSlot(call)\n',
+          '    if (call.backlogNode) this.#dequeue(call)\n    if (!call.wasInterrupted && !call.inFlightNode?.isLinked) this.freeSlot(call)\n',
       },
     ],
     maxSeeds: 600,
@@ -118,8 +119,8 @@ export const flowControlMutants: readonly Mutant[] = [
     description: 'a freed slot in the window does not wake the backlog',
     patches: [
       {
-        file: DISPATCHER,
-        find: '    if (this.#backlog.size > 0) this.#scheduleFlush()\n',
+        file: CALL_QUEUE,
+        find: '    if (this.#backlog.size > 0) this.#onMaySend()\n',
         replace: '',
       },
     ],
@@ -130,7 +131,7 @@ export const flowControlMutants: readonly Mutant[] = [
     description: 'the newest queued command is sent first',
     patches: [
       {
-        file: DISPATCHER,
+        file: CALL_QUEUE,
         find: 'const { deadline = DISTANT_PAST } = call.handler',
         replace: 'const { deadline = -call.record.submittedAt } = call.handler',
       },
@@ -144,7 +145,7 @@ export const flowControlMutants: readonly Mutant[] = [
     patches: [
       {
         file: DISPATCHER,
-        find: 'if (!pending.wasSent) this.#settle(pending)',
+        find: 'if (!pending.wasSent) this.#queue.settle(pending)',
         replace: 'if (!pending.wasSent) Object.assign(pending.handler, { onResult() {} })',
       },
     ],

@@ -2,10 +2,9 @@
  * The only way to the backend. Under overload it makes callers wait instead of fail.
  *
  * - **Batching.** The commands of one tick are sent together.
- * - **Flow control.** An adaptive window limits the commands in flight. The rest is queued by
- *   {@link Priority}.
- * - **Timeouts.** One timer applies `progress-tracker.ts` and `reset-policy.ts` to all
- *   commands.
+ * - **Flow control.** An adaptive window limits the commands in flight. The rest waits in
+ *   `call-queue.ts`.
+ * - **Timeouts.** `call-timeouts.ts` finds the commands and the connections that are overdue.
  * - **Resending.** A command whose connection ends is resent, unless it fails twice in quick
  *   succession or runs out of time. It keeps its owner token, which makes the retry idempotent.
  * - **Validation.** A result that breaks the contract becomes an error.
@@ -31,51 +30,37 @@ import {
   addMs,
   DISTANT_PAST,
   earliest,
-  latest,
-  type LeaseInstant,
   msBetween,
   NEVER,
   type TimeoutInstant,
 } from '../../runtime/instant.ts'
-import type { TimerHandle } from '../../runtime/timer-queue.ts'
 import type { Timing } from '../../runtime/timing.ts'
 import { formatCount, formatDuration } from '../../util/format.ts'
-import { Heap, type HeapNode } from '../../util/heap.ts'
-import { LinkedList, type ListNode } from '../../util/linked-list.ts'
+import { LinkedList } from '../../util/linked-list.ts'
 import { AdaptiveWindow } from './adaptive-window.ts'
-import { Pacer } from './pacer.ts'
+import { CallQueue } from './call-queue.ts'
+import { CallTimeouts, type Findings } from './call-timeouts.ts'
 import {
-  type CallRecord,
-  createCallRecord,
-  MIN_SILENCE_MS,
-  ProgressTracker,
-} from './progress-tracker.ts'
+  type Call,
+  type CallHandler,
+  type CallOptions,
+  PendingCall,
+  type Priority,
+  type Work,
+} from './call.ts'
+import { MIN_SILENCE_MS, ProgressTracker } from './progress-tracker.ts'
 import { RecoveryMonitor } from './recovery-monitor.ts'
-import { ReleaseBarrier } from './release-barrier.ts'
 import { getNextResendAt, ResetPolicy } from './reset-policy.ts'
 import { createInvalidResultError, isValidResult, isValidSnapshot } from './result-check.ts'
-import { ShardBreaker, type ShardedCall } from './shard-breaker.ts'
+import { ShardBreaker } from './shard-breaker.ts'
 
 /**
  * A batch of this size is sent without waiting for the end of the tick, so that the server can
  * start while this process creates more commands. With 64 names, that is 1.6 times as fast.
  */
 const EAGER_BATCH_SIZE = 32
-/** The timeout check pauses for a millisecond per this many calls in flight, which bounds its CPU use. */
-const WATCHED_CALLS_PER_MS = 20
 /** The sequential requests that `Backend.diagnose` may need. MySQL has the most, about 25. */
 const DIAGNOSE_ROUND_TRIPS = 40
-
-/**
- * Keeping a lock comes before getting one. The first two priorities each have a window of their
- * own. The other two take turns, and are sent only while the total in flight is below one window.
- *
- * - `renewal`: renewals of held locks, earliest deadline first
- * - `urgent`: releases, claims of granted locks, and data-loss probes, earliest deadline first
- * - `background`: routine renewals of waiters, polls, and retried cancellations
- * - `normal`: acquisitions and reads
- */
-export type Priority = 'renewal' | 'urgent' | 'background' | 'normal'
 
 export interface DispatcherLimits {
   /** How long a command may go without progress. */
@@ -97,26 +82,6 @@ export interface ServerLoad {
   readonly latencyMs: number
 }
 
-export interface CallOptions {
-  readonly priority: Priority
-  /** Orders the calls of one priority, earliest first. */
-  readonly deadline?: LeaseInstant | undefined
-  /** How soon the result is needed. A silent connection is replaced after a part of this time. */
-  readonly withinMs?: number | undefined
-  /** Replaces `requestTimeoutMs` once the call is in flight. */
-  readonly timeoutMs?: number
-}
-
-export interface CallHandler<R> extends CallOptions {
-  /** Whether it must not add to an overload. See `pacer.ts`. */
-  readonly isPaced?: boolean | undefined
-  /** @param sentAt - When the command was first sent. */
-  onResult(result: R, sentAt: LeaseInstant): void
-  onError(error: unknown): void
-  /** If the command was sent, `onResult` or `onError` may still follow. */
-  onTimeout(): void
-}
-
 export interface SendOptions extends Partial<CallOptions> {
   /** The lock to name in a timeout error. */
   readonly lockName?: string | undefined
@@ -131,55 +96,6 @@ interface TaskOptions {
    */
   readonly roundTrips?: number
   readonly pingOptions?: SendOptions | undefined
-}
-
-/** A submitted command. */
-export interface Call {
-  /** Whether the backend has received it. If not, `cancel` withdraws it without a trace. */
-  readonly wasSent: boolean
-  /** Whether it is waiting for a slot, or for an earlier release. */
-  readonly isQueued: boolean
-  /** Whether a copy on a connection that has ended, or is silent, may still reach the server. */
-  readonly wasInterrupted: boolean
-}
-
-type Work = Command | (() => Promise<unknown>)
-
-class PendingCall implements Call, ShardedCall {
-  readonly work: Work
-  readonly command: Command | undefined
-  readonly handler: CallHandler<unknown>
-  readonly record: CallRecord
-  /** When it was first sent. */
-  sentAt: LeaseInstant = NEVER
-  /** Its places in the queue of its priority and in the backlog, if it had to wait. */
-  queueNode: HeapNode<PendingCall, LeaseInstant> | undefined
-  backlogNode: ListNode<PendingCall> | undefined
-  inFlightNode: ListNode<PendingCall> | undefined
-  shard: ShardedCall['shard']
-  hasSlot = false
-  /** How many other commands were in flight when it was last sent. */
-  aheadCount = 0
-  /** Whether it has been answered, has timed out, or was withdrawn. */
-  isSettled = false
-  /** A failure before this time is final. */
-  mayResendAt: TimeoutInstant = DISTANT_PAST
-  wasInterrupted = false
-
-  constructor(work: Work, handler: CallHandler<unknown>, submittedAt: TimeoutInstant) {
-    this.work = work
-    this.command = typeof work === 'function' ? undefined : work
-    this.handler = handler
-    this.record = createCallRecord(this.command, submittedAt)
-  }
-
-  get wasSent(): boolean {
-    return this.sentAt < NEVER
-  }
-
-  get isQueued(): boolean {
-    return this.backlogNode?.isLinked === true
-  }
 }
 
 /**
@@ -201,29 +117,16 @@ export class Dispatcher {
   readonly #progress: ProgressTracker
   readonly #resets: ResetPolicy
   readonly #shards: ShardBreaker
-  readonly #barrier = new ReleaseBarrier<PendingCall>((call) => this.#enqueue(call))
-  readonly #pacer = new Pacer<PendingCall>((call) => this.#enqueue(call))
-  readonly #queues: Readonly<Record<Priority, Heap<PendingCall, LeaseInstant>>> = {
-    renewal: new Heap(),
-    urgent: new Heap(),
-    background: new Heap(),
-    normal: new Heap(),
-  }
-  /** All calls that wait in a queue, at the barrier or at the pacer, oldest first. */
-  readonly #backlog = new LinkedList<PendingCall>()
+  readonly #queue: CallQueue
+  readonly #timeouts: CallTimeouts
   /** The calls in flight, including those that have timed out recently. */
   readonly #inFlight = new LinkedList<PendingCall>()
-  readonly #usedSlots = { renewal: 0, urgent: 0, background: 0, normal: 0, total: 0 }
   readonly #window: AdaptiveWindow
   /** The calls that have a slot, and are sent at the end of this tick. */
   #batch: PendingCall[] = []
   #outage: { readonly cause: unknown; readonly until: TimeoutInstant } | undefined
   #closedError: BackendError | undefined
   #isFlushScheduled = false
-  #isBackgroundsTurn = false
-  #timeoutTimer: TimerHandle | undefined
-  #timeoutCheckAt: TimeoutInstant = NEVER
-  #timeoutCheckPausedUntil: TimeoutInstant = DISTANT_PAST
 
   constructor(backend: Backend, timing: Timing, log: Log, limits: DispatcherLimits) {
     this.#backend = backend
@@ -234,6 +137,19 @@ export class Dispatcher {
     this.#resets = new ResetPolicy(backend, this.#progress, limits.requestTimeoutMs)
     this.#shards = new ShardBreaker(backend, this.#progress, limits.requestTimeoutMs)
     this.#window = new AdaptiveWindow(limits.maxInFlight)
+    this.#queue = new CallQueue(this.#window, () => this.#scheduleFlush())
+    this.#timeouts = new CallTimeouts(
+      {
+        backend,
+        timers: timing.timeouts,
+        progress: this.#progress,
+        resets: this.#resets,
+        queue: this.#queue,
+        inFlight: this.#inFlight,
+        requestTimeoutMs: limits.requestTimeoutMs,
+      },
+      (findings, now) => this.#handleTimeoutCheck(findings, now),
+    )
     this.recovery = new RecoveryMonitor(timing, async (name) => {
       const { status } = await this.sendInBackground({ op: 'inspect', name, maxWaiters: 0 })
       return status === 'fulfilled'
@@ -263,7 +179,7 @@ export class Dispatcher {
     return {
       backendKind: this.#backend.kind,
       inFlightCount: this.#inFlight.size,
-      queuedCount: this.#backlog.size,
+      queuedCount: this.#queue.size,
       silentMs: msBetween(repliedAt, this.#timing.timeouts.now()),
       latencyMs: this.#progress.peakLatencyMs,
     }
@@ -306,7 +222,7 @@ export class Dispatcher {
   cancel(call: Call): void {
     const pending = call as PendingCall
     pending.mayResendAt = NEVER
-    if (!pending.wasSent) this.#settle(pending)
+    if (!pending.wasSent) this.#queue.settle(pending)
   }
 
   /** Returns the last progress for a call. */
@@ -426,8 +342,8 @@ export class Dispatcher {
   close(): Promise<void> {
     const error = new BackendError('CLOSED', `${this.#backend.kind}: the client was closed`)
     this.#closedError = error
-    for (const call of this.#backlog) {
-      this.#settle(call)
+    for (const call of this.#queue.backlog) {
+      this.#queue.settle(call)
       call.handler.onError(error)
     }
     if (this.#limits.isBackendBorrowed) return Promise.resolve()
@@ -508,82 +424,20 @@ export class Dispatcher {
     submittedAt = this.#timing.timeouts.now(),
   ): PendingCall {
     const call = new PendingCall(work, handler, submittedAt)
-    const isBlocked = this.#barrier.add(call)
-    this.#window.recordUsage(this.#usedSlots.total, submittedAt)
-    if (!isBlocked && !handler.isPaced && this.canSkipQueue(handler.priority)) {
-      this.#addToBatch(call)
-      if (this.#batch.length === EAGER_BATCH_SIZE) runInBackground(this.#flush)
-      else this.#scheduleFlush()
+    this.#window.recordUsage(this.#queue.usedSlotCount, submittedAt)
+    if (this.#queue.add(call) === 'queued') {
+      this.#timeouts.scheduleCheck(addMs(submittedAt, MIN_SILENCE_MS))
       return call
     }
-    call.backlogNode = this.#backlog.push(call)
-    this.#scheduleTimeoutCheck(addMs(submittedAt, MIN_SILENCE_MS))
-    if (!isBlocked) this.#enqueue(call)
+    this.#batch.push(call)
+    if (this.#batch.length === EAGER_BATCH_SIZE) runInBackground(this.#flush)
+    else this.#scheduleFlush()
     return call
   }
 
   /** Whether a command of this priority would join the next batch instead of the backlog. */
   canSkipQueue(priority: Priority): boolean {
-    return this.#backlog.size === 0 && this.#hasFreeSlot(priority)
-  }
-
-  #hasFreeSlot(priority: Priority): boolean {
-    const hasOwnWindow = priority === 'renewal' || priority === 'urgent'
-    const used = hasOwnWindow ? this.#usedSlots[priority] : this.#usedSlots.total
-    return used < this.#window.size
-  }
-
-  #enqueue(call: PendingCall): void {
-    if (call.handler.isPaced && !this.#pacer.admit(call)) return
-    const { deadline = DISTANT_PAST } = call.handler
-    call.queueNode = this.#getQueue(call).push(call, deadline)
-    this.#scheduleFlush()
-  }
-
-  #getQueue({ handler }: PendingCall): Heap<PendingCall, LeaseInstant> {
-    return this.#queues[handler.isPaced ? 'background' : handler.priority]
-  }
-
-  /** Returns the queued call that gets the next free slot. */
-  #selectNext(): PendingCall | undefined {
-    const { renewal, urgent, background, normal } = this.#queues
-    if (renewal.first && this.#hasFreeSlot('renewal')) return renewal.first.value
-    if (urgent.first && this.#hasFreeSlot('urgent')) return urgent.first.value
-    if (!this.#hasFreeSlot('normal')) return undefined
-    const queue =
-      background.first && (this.#isBackgroundsTurn || !normal.first) ? background : normal
-    if (queue.first) this.#isBackgroundsTurn = queue === normal
-    return queue.first?.value
-  }
-
-  #addToBatch(call: PendingCall): void {
-    call.hasSlot = true
-    this.#usedSlots[call.handler.priority] += 1
-    this.#usedSlots.total += 1
-    this.#batch.push(call)
-  }
-
-  #dequeue(call: PendingCall): void {
-    this.#getQueue(call).remove(call.queueNode)
-    this.#backlog.remove(call.backlogNode)
-  }
-
-  #freeSlot(call: PendingCall): void {
-    if (!call.hasSlot) return
-    call.hasSlot = false
-    this.#usedSlots[call.handler.priority] -= 1
-    this.#usedSlots.total -= 1
-    if (this.#backlog.size > 0) this.#scheduleFlush()
-  }
-
-  /** Gives up everything that a call occupies or blocks. */
-  #settle(call: PendingCall): void {
-    call.isSettled = true
-    call.mayResendAt = NEVER
-    if (call.backlogNode) this.#dequeue(call)
-    this.#freeSlot(call)
-    if (call.handler.isPaced) this.#pacer.remove(call)
-    if (call.command?.op === 'release') this.#barrier.handleReleaseSettled(call.command.ref.name)
+    return this.#queue.canSkip(priority)
   }
 
   // Transmission
@@ -597,12 +451,9 @@ export class Dispatcher {
 
   readonly #flushAtEndOfTick = (): void => {
     this.#isFlushScheduled = false
-    while (this.#backlog.size > 0) {
-      const call = this.#selectNext()
-      if (!call) break
-      this.#dequeue(call)
+    for (let call = this.#queue.takeNext(); call; call = this.#queue.takeNext()) {
       this.#progress.recordDequeue(call.record)
-      this.#addToBatch(call)
+      this.#batch.push(call)
     }
     runInBackground(this.#flush)
   }
@@ -622,8 +473,8 @@ export class Dispatcher {
       this.#progress.recordTransmission(call.record, now)
       call.aheadCount = this.#inFlight.size
       call.inFlightNode = this.#inFlight.push(call)
-      const timeoutAt = addMs(call.record.progressAt, this.#getTimeoutMs(call))
-      this.#scheduleTimeoutCheck(earliest(addMs(now, MIN_SILENCE_MS), timeoutAt))
+      const timeoutAt = addMs(call.record.progressAt, this.#timeouts.getTimeoutMs(call))
+      this.#timeouts.scheduleCheck(earliest(addMs(now, MIN_SILENCE_MS), timeoutAt))
       if (this.#closedError) {
         this.#observe(call, Promise.reject(this.#closedError))
         continue
@@ -674,11 +525,11 @@ export class Dispatcher {
       const latencyMs = this.#progress.recordReply(call.record, now)
       this.#resets.recordReply(call.record)
       this.#shards.recordReply(call.command, call)
-      this.#window.recordUsage(this.#usedSlots.total, now)
+      this.#window.recordUsage(this.#queue.usedSlotCount, now)
       const reply = { op: call.command.op, latencyMs, aheadCount: call.aheadCount }
-      this.#window.recordLatency(reply, this.#backlog.size > 0, now)
+      this.#window.recordLatency(reply, this.#queue.size > 0, now)
     }
-    this.#settle(call)
+    this.#queue.settle(call)
     if (result === false && call.wasInterrupted) {
       // The first copy may have removed the request, so "not found" proves nothing.
       const message = `${this.#backend.kind}: the connection ended before the reply`
@@ -704,7 +555,7 @@ export class Dispatcher {
       const now = this.#timing.timeouts.now()
       this.#recordOutage(error, now)
       if (now >= call.mayResendAt) {
-        call.mayResendAt = getNextResendAt(call.record, this.#getWithinMs(call), now)
+        call.mayResendAt = getNextResendAt(call.record, this.#timeouts.getWithinMs(call), now)
         this.#log.debug(() => `resending ${call.command?.op}: ${describeFailure(error)}`)
         // It keeps its slot, unless it has given that up by stalling.
         this.#batch.push(call)
@@ -712,7 +563,7 @@ export class Dispatcher {
         return
       }
     }
-    this.#settle(call)
+    this.#queue.settle(call)
     call.handler.onError(error)
   }
 
@@ -723,112 +574,15 @@ export class Dispatcher {
 
   // Timeouts
 
-  #getTimeoutMs(call: PendingCall): number {
-    return call.handler.timeoutMs ?? this.#limits.requestTimeoutMs
-  }
-
-  #getWithinMs(call: PendingCall): number {
-    return call.handler.withinMs ?? this.#getTimeoutMs(call)
-  }
-
-  #scheduleTimeoutCheck(dueAt: TimeoutInstant): void {
-    const at = latest(dueAt, this.#timeoutCheckPausedUntil)
-    if (at >= this.#timeoutCheckAt) return
-    this.#timeoutTimer?.cancel()
-    this.#timeoutCheckAt = at
-    this.#timeoutTimer = this.#timing.timeouts.scheduleAt(at, () => this.#checkTimeouts())
-  }
-
-  /** Visits only the calls in flight and the head of the backlog. */
-  #checkTimeouts(): void {
-    const now = this.#timing.timeouts.now()
-    this.#timeoutCheckAt = NEVER
-    const pauseMs = Math.floor(this.#inFlight.size / WATCHED_CALLS_PER_MS)
-    this.#timeoutCheckPausedUntil = addMs(now, Math.min(pauseMs, MIN_SILENCE_MS))
-    this.#progress.applyRecentProgress(
-      this.#inFlight,
-      this.#backend.getActivity?.()?.slowReply,
-      now,
-    )
-    if (this.#inFlight.size + this.#backlog.size === 0) return
-    this.#scheduleTimeoutCheck(addMs(now, MIN_SILENCE_MS))
-    this.#resetIfSilent(now)
-    const timedOut = [...this.#expireInFlight(now), ...this.#expireBacklog(now)]
-    this.#pingIfSilent(now)
+  #handleTimeoutCheck({ resetError, ping, timedOut }: Findings, now: TimeoutInstant): void {
+    if (resetError) this.#recordOutage(resetError, now)
+    if (ping) {
+      this.#batch.push(ping)
+      this.#scheduleFlush()
+    }
     if (timedOut.length === 0) return
     if (!this.outage) this.#recordOutage(undefined, now)
     this.#log.debug(() => `${formatCount(timedOut.length, 'command')} timed out`)
     for (const call of timedOut) call.handler.onTimeout()
-  }
-
-  /** Whether `at` has been reached. If not, makes sure that the timeout check runs then. */
-  #isDue(at: TimeoutInstant, now: TimeoutInstant): boolean {
-    if (at > now) this.#scheduleTimeoutCheck(at)
-    return at <= now
-  }
-
-  #resetIfSilent(now: TimeoutInstant): void {
-    if (!this.#backend.resetConnections) return
-    let cause: CallRecord | undefined
-    let shortestIdleMs = Infinity
-    for (const call of this.#inFlight) {
-      if (!call.command) continue
-      const idleMs = this.#resets.getDelayMs(this.#getWithinMs(call), now)
-      const isDue = this.#isDue(this.#resets.getResetAt(call.record, idleMs), now)
-      if (isDue && idleMs < shortestIdleMs) {
-        cause = call.record
-        shortestIdleMs = idleMs
-      }
-    }
-    const reason = cause && this.#resets.resetIfDead(cause, shortestIdleMs, now)
-    if (reason instanceof Error) this.#recordOutage(reason, now)
-  }
-
-  #expireInFlight(now: TimeoutInstant): PendingCall[] {
-    const timedOut: PendingCall[] = []
-    for (const call of this.#inFlight) {
-      const { record } = call
-      if (call.isSettled) {
-        // A call that has timed out is watched for a while, because it can still justify a reset.
-        const isObsolete = msBetween(record.transmittedAt, now) > 2 * this.#limits.requestTimeoutMs
-        if (isObsolete) this.#inFlight.remove(call.inFlightNode)
-      } else if (this.#isDue(this.#progress.getTimeoutAt(record, this.#getTimeoutMs(call)), now)) {
-        this.#settle(call)
-        timedOut.push(call)
-      } else if (this.#progress.isStuck(record)) {
-        // A hung shard or a blocked row must not use up the window.
-        this.#freeSlot(call)
-      }
-    }
-    return timedOut
-  }
-
-  #expireBacklog(now: TimeoutInstant): PendingCall[] {
-    const timedOut: PendingCall[] = []
-    for (let node = this.#backlog.first; node; node = this.#backlog.first) {
-      if (!this.#isDue(this.#progress.getQueueTimeoutAt(node.value.record), now)) break
-      this.#settle(node.value)
-      timedOut.push(node.value)
-    }
-    return timedOut
-  }
-
-  /** Sends a read outside the window if the server is silent while calls are queued. */
-  #pingIfSilent(now: TimeoutInstant): void {
-    const oldest = this.#backlog.first?.value
-    if (!oldest) return
-    const ping = this.#progress.takePing(oldest.record, now)
-    if (!ping) return
-    const handler = {
-      priority: 'urgent',
-      // A dead connection must be replaced in time for the most urgent renewal.
-      withinMs: this.#queues.renewal.first?.value.handler.timeoutMs,
-      onResult: () => this.#scheduleTimeoutCheck(now),
-      // The queued calls report a failure to their callers.
-      onError() {},
-      onTimeout() {},
-    } as const
-    this.#batch.push(new PendingCall(ping, handler, now))
-    this.#scheduleFlush()
   }
 }

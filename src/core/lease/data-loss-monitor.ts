@@ -8,7 +8,8 @@ import { DATA_LOSS_CHECK_INTERVAL_MS, type RequestRef } from '../../contract.ts'
 import { latest, type LeaseInstant } from '../../runtime/instant.ts'
 import type { Timing } from '../../runtime/timing.ts'
 import { Heap, type HeapNode } from '../../util/heap.ts'
-import type { Call, Dispatcher } from '../dispatch/dispatcher.ts'
+import type { Call } from '../dispatch/call.ts'
+import type { Dispatcher } from '../dispatch/dispatcher.ts'
 import { MAX_RETRY_DELAY_MS } from './lease-renewer.ts'
 
 /**

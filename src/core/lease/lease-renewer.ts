@@ -17,7 +17,8 @@ import type { Timing } from '../../runtime/timing.ts'
 import { formatDuration } from '../../util/format.ts'
 import { Heap, type HeapNode } from '../../util/heap.ts'
 import { LinkedList, type ListNode } from '../../util/linked-list.ts'
-import type { Call, Dispatcher, Priority } from '../dispatch/dispatcher.ts'
+import type { Call, Priority } from '../dispatch/call.ts'
+import type { Dispatcher } from '../dispatch/dispatcher.ts'
 
 /** Renewals that are nearly due join a due one, until the batch has this size. */
 const TARGET_BATCH_SIZE = 64

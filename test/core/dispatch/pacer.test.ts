@@ -2,7 +2,8 @@
 
 import { expect, test } from 'vitest'
 import { memoryBackend } from '../../../src/backends/memory/index.ts'
-import { Dispatcher, type Priority } from '../../../src/core/dispatch/dispatcher.ts'
+import type { Priority } from '../../../src/core/dispatch/call.ts'
+import { Dispatcher } from '../../../src/core/dispatch/dispatcher.ts'
 import type { Locks } from '../../../src/locks.ts'
 import { Log } from '../../../src/log/log.ts'
 import { Timing } from '../../../src/runtime/timing.ts'
