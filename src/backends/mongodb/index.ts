@@ -1,16 +1,19 @@
 /** Creates the MongoDB backend, from a client or a URL. */
 
-import type { MongoClient, MongoClientOptions } from 'mongodb'
-import { SETUP_TIMEOUT_MS } from '../../backend-kit/connection/connection-manager.ts'
+import type { MongoClient } from 'mongodb'
 import { type Backend, REQUEST_TIMEOUT_MS } from '../../contract.ts'
 import { BackendError } from '../../errors/errors.ts'
 import type { Log } from '../../log/log.ts'
 import { CasBackend } from '../../store/backend.ts'
+import {
+  assertDriverVersion,
+  createClientForUrl,
+  type MongoClientFactory,
+  REQUIRED_OPTIONS,
+} from './connection.ts'
 import { copyClient, getTopology } from './driver-internals.ts'
-import { loadMongoDriver } from './load-driver.ts'
-import { readTlsFiles } from './read-tls-files.ts'
-import { type MongoClientFactory, MongoStore } from './store.ts'
-import { DEFAULT_COLLECTION, getVerificationOptions } from './url.ts'
+import { MongoStore } from './store.ts'
+import { DEFAULT_COLLECTION } from './url.ts'
 
 /** A `MongoClient`, a Mongoose instance, or a Mongoose connection. */
 export interface MongoLike {
@@ -24,24 +27,6 @@ interface MongooseConnection {
   getClient(): MongoClient | undefined
   /** The database name, which may differ from the one in the URL. Set once connected. */
   readonly name: string | undefined
-}
-
-/**
- * The `connectTimeoutMS` of a URL that sets none, as in MongoDB's driver specification. Closing a
- * client does not end its handshakes, which would keep the process alive for the driver's 30 s.
- */
-const CONNECT_TIMEOUT_MS = 10_000
-
-/** The client options that override the application's. */
-const REQUIRED_OPTIONS: MongoClientOptions = {
-  // Finding a server includes the DNS lookup and the handshakes.
-  serverSelectionTimeoutMS: SETUP_TIMEOUT_MS,
-  waitQueueTimeoutMS: 0,
-  minPoolSize: 0,
-  maxPoolSize: 10,
-  readPreference: 'primary',
-  // Disable the socket timeout, because an idle change stream takes a second to reply.
-  socketTimeoutMS: 0,
 }
 
 /**
@@ -95,17 +80,6 @@ export async function createMongoBackendFromClient(mongo: MongoLike, log?: Log):
 }
 
 /**
- * Rejects drivers before version 4. Many of them do not wait for a majority, so a failover could
- * lose a lock.
- */
-function assertDriverVersion(client: Partial<MongoClient>): void {
-  if (client.options) return
-  const message =
-    'mongodb: this client is too old; install version 4 or later of the package mongodb, or Mongoose 6 or later'
-  throw new BackendError('INVALID_CONFIG', message)
-}
-
-/**
  * Creates a backend for a URL.
  *
  * @param timeoutMs - The client's request timeout, from which the server-side limits are derived.
@@ -116,21 +90,7 @@ export function createMongoBackend(
   log?: Log,
   collectionName: string = DEFAULT_COLLECTION,
 ): Backend {
-  const createClient: MongoClientFactory = async (_closing, lookups) => {
-    const { MongoClient: Client } = await loadMongoDriver()
-    const defaults = /[?&]connectTimeoutMS=/i.test(url)
-      ? {}
-      : { connectTimeoutMS: CONNECT_TIMEOUT_MS }
-    const client = new Client(url, {
-      ...defaults,
-      ...lookups.getSocketOptions(),
-      ...REQUIRED_OPTIONS,
-      ...getVerificationOptions(url),
-      ...readTlsFiles(url),
-    })
-    assertDriverVersion(client)
-    return client
-  }
+  const createClient: MongoClientFactory = (_closing, lookups) => createClientForUrl(url, lookups)
   const store = new MongoStore(createClient, timeoutMs, log, { collectionName })
   return new CasBackend(store, { timeoutMs: Infinity })
 }

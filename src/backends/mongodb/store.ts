@@ -8,19 +8,8 @@
  * final result without a write is confirmed with the read concern `linearizable`.
  */
 
-import type {
-  Collection,
-  Db,
-  FindOptions,
-  MongoClient,
-  ServerDescription,
-  TopologyDescriptionChangedEvent,
-} from 'mongodb'
-import {
-  type ConnectionFactory,
-  ConnectionManager,
-} from '../../backend-kit/connection/connection-manager.ts'
-import type { LookupTracker } from '../../backend-kit/connection/lookup-tracker.ts'
+import type { Collection, Db, FindOptions } from 'mongodb'
+import { ConnectionManager } from '../../backend-kit/connection/connection-manager.ts'
 import { closedError } from '../../backend-kit/errors.ts'
 import type { Diagnostic } from '../../contract.ts'
 import { getErrorCode } from '../../errors/error-info.ts'
@@ -28,17 +17,10 @@ import { BackendError } from '../../errors/errors.ts'
 import type { Log } from '../../log/log.ts'
 import { nextLoopIteration } from '../../runtime/next-tick.ts'
 import { realRuntime } from '../../runtime/runtime.ts'
-import { StallAwareTimerQueue } from '../../runtime/timeout-clock.ts'
 import { RequestBatcher } from '../../store/batch.ts'
 import { InterruptedBatchError } from '../../store/interrupted-batch-error.ts'
 import { listUnexpired, type ScannedName } from '../../store/list-unexpired.ts'
-import {
-  type ChangeListener,
-  MAX_ATTACHED_VALUE_LENGTH,
-  type PooledStore,
-  type SummaryUpdate,
-} from '../../store/pooled-store.ts'
-import { withReplyTimeout } from '../../store/request-tracker.ts'
+import type { ChangeListener, PooledStore, SummaryUpdate } from '../../store/pooled-store.ts'
 import {
   MAX_CLOCK_SKEW_MS,
   type ReadResult,
@@ -46,27 +28,22 @@ import {
   type WriteRequest,
 } from '../../store/store.ts'
 import { BatchWriter, DUPLICATE_KEY, toWriteConcernTimeoutMs } from './batch.ts'
+import {
+  type MongoClientFactory,
+  type MongoConnection,
+  MongoConnector,
+  type MongoNamespace,
+  type StoredDocument,
+} from './connection.ts'
 import { diagnose, type Topology } from './diagnose.ts'
-import { getTopology } from './driver-internals.ts'
 import {
   AUTHENTICATION_FAILED,
   MAX_TIME_EXPIRED,
-  createNoPrimaryError,
-  createUnreachableError,
   getServerErrorCode,
   isUnsupportedOptionError,
   toMongoError,
 } from './errors.ts'
-import { DEFAULT_COLLECTION } from './url.ts'
-
-interface StoredDocument {
-  readonly _id: string
-  readonly version: string
-  readonly value: string
-  readonly summary: string
-  /** When all requests have expired. A TTL index deletes the document one day later. */
-  readonly expiresAt: Date
-}
+import { Notifications } from './notifications.ts'
 
 /** The fields of the `hello` reply that this backend uses. */
 interface HelloReply extends Topology {
@@ -75,67 +52,12 @@ interface HelloReply extends Topology {
 }
 
 const TTL_INDEX_DELAY_SECONDS = 86_400
-const CLOSE_TIMEOUT_MS = 1000
 const UNCONFIRMED_READ_MESSAGE =
   'mongodb: a majority of the members did not confirm a read in time; check their health'
 const NOT_PRIMARY_MESSAGE =
   'mongodb: this member is not the primary; list all members in the URL, without directConnection'
 /** Leaves two of the pool's connections for the change stream and for polls. */
 const MAX_REQUESTS_IN_FLIGHT = 8
-/**
- * Matches updates that change `summary`, which describes the holders and the first waiter. Waiters
- * need no notification of other updates, such as renewals.
- */
-const SUMMARY_CHANGED_FILTER = { 'updateDescription.updatedFields.summary': { $exists: true } }
-const IS_ATTACHABLE = {
-  $lte: [{ $strLenBytes: { $ifNull: ['$fields.value', ''] } }, MAX_ATTACHED_VALUE_LENGTH],
-}
-const CHANGE_PIPELINE = [
-  { $match: { $or: [{ operationType: { $ne: 'update' } }, SUMMARY_CHANGED_FILTER] } },
-  {
-    $project: {
-      documentKey: 1,
-      // An insert or a replacement has the full document.
-      fields: { $ifNull: ['$updateDescription.updatedFields', '$fullDocument'] },
-    },
-  },
-  {
-    $project: {
-      documentKey: 1,
-      summary: '$fields.summary',
-      // A missing field works like `$$REMOVE`, which a MongoDB-compatible server may lack.
-      document: { $cond: [IS_ATTACHABLE, '$fields', '$missing'] },
-    },
-  },
-]
-
-/** An event of `CHANGE_PIPELINE`. It has no summary if the document was deleted. */
-interface SummaryChange extends Partial<SummaryUpdate> {
-  readonly documentKey?: { readonly _id: string }
-}
-/** The delay before a failed change stream is reopened. */
-const STREAM_RETRY_MS = 1000
-
-/** The driver's topology types that have no writable server. */
-const NO_PRIMARY_TOPOLOGY_TYPES: ReadonlySet<string> = new Set(['Unknown', 'ReplicaSetNoPrimary'])
-
-export type MongoClientFactory = (
-  closing: AbortSignal,
-  lookups: LookupTracker,
-) => Promise<MongoClient>
-
-/** Where the locks are stored. */
-interface MongoNamespace {
-  /** Defaults to the database in the URL. */
-  readonly database?: string | undefined
-  readonly collectionName: string
-}
-
-/** The database and the collection of a connected client. */
-interface MongoConnection {
-  readonly db: Db
-  readonly collection: Collection<StoredDocument>
-}
 
 export class MongoStore implements PooledStore {
   readonly kind = 'mongodb'
@@ -149,6 +71,10 @@ export class MongoStore implements PooledStore {
   shouldCloseWhenIdle = (): boolean => false
   readonly #collectionName: string
   readonly #connections: ConnectionManager<MongoConnection>
+  readonly #connector: MongoConnector
+  readonly #notifications = new Notifications((read) =>
+    this.#track(this.#connections.useForStream(({ collection }) => read(collection))),
+  )
   readonly #batcher = new RequestBatcher(
     {
       maxInFlight: MAX_REQUESTS_IN_FLIGHT,
@@ -179,21 +105,7 @@ export class MongoStore implements PooledStore {
    * use a value that is up to a minute old.
    */
   #clockOffsetMs = 0
-  /** The watch callbacks by lock name. A name has at most one, that of its `WaiterMonitor`. */
-  readonly #watchers = new Map<string, ChangeListener>()
-  /** The most recent change stream that became active. */
-  #stream: { close(): Promise<void> } | undefined
-  #isChangeStreamLoopRunning = false
-  #hasChangeStreams = true
-
   #disconnectListener = (): void => {}
-  /**
-   * The reason why no server is currently usable. The driver only reports it when server selection
-   * times out, which can take 30 s.
-   */
-  #topologyError: unknown
-  /** The driver's current view of the servers, by address. */
-  #servers: ReadonlyMap<string, ServerDescription> = new Map()
 
   constructor(
     createClient: MongoClientFactory,
@@ -212,50 +124,19 @@ export class MongoStore implements PooledStore {
       maxTimeMs: this.#timeLimit.maxTimeMS,
       getExpiresAt: (ttlMs) => this.#getExpiresAt(ttlMs),
     })
-    const connect: ConnectionFactory<MongoConnection> = async (lost, closing, _slow, lookups) => {
-      const client = await createClient(closing, lookups)
-      closing.throwIfAborted()
-      const onPoolCleared = (): void => this.#disconnectListener()
-      const onTopologyChange = ({ newDescription }: TopologyDescriptionChangedEvent): void => {
-        const { servers, setName, type } = newDescription
-        this.#servers = servers
-        const errors = [...servers.values()].map(({ error }) => error)
-        const isUnreachable = errors.every(Boolean)
-        const isHostFromUrl = client.options.hosts.some((host) => servers.has(String(host)))
-        if (!isUnreachable) {
-          this.#topologyError = NO_PRIMARY_TOPOLOGY_TYPES.has(type)
-            ? createNoPrimaryError([...servers.values()], isHostFromUrl)
-            : undefined
-          return
-        }
-        this.#topologyError = createUnreachableError(errors[0], setName, isHostFromUrl)
-        lost(toMongoError(this.#topologyError, this.#collectionName))
-        // Close the topology directly. `client.close()` waits for the server, and if that recovers,
-        // the driver resumes the change stream, which then leaks on the server for ten minutes.
-        nextLoopIteration(() => getTopology(client)?.close())
-      }
-      // `connectionPoolCleared` signals a disconnect: the driver emits it when it closes its
-      // connections to a server that has failed.
-      client
-        .on('connectionPoolCleared', onPoolCleared)
-        .on('topologyDescriptionChanged', onTopologyChange)
-      closing.addEventListener('abort', () => {
-        client
-          .off('connectionPoolCleared', onPoolCleared)
-          .off('topologyDescriptionChanged', onTopologyChange)
-        closeClient(client)
-      })
-      await client.connect()
-      // The connection may have been closed while connecting, as during the lookup of an SRV
-      // record. The driver then connects anyway, and would reopen the client for the next command.
-      if (closing.aborted) closeClient(client)
-      closing.throwIfAborted()
-      const connection = openCollection(client, timeoutMs, namespace)
-      await assertSafeServer(connection.db)
-      await assertOwnCollection(connection.collection, this.#timeLimit)
-      return connection
-    }
-    this.#connections = new ConnectionManager(realRuntime, connect, undefined, log)
+    this.#connector = new MongoConnector({
+      createClient,
+      namespace,
+      timeoutMs,
+      timeLimit: this.#timeLimit,
+      onDisconnect: () => this.#disconnectListener(),
+    })
+    this.#connections = new ConnectionManager(
+      realRuntime,
+      (lost, closing, _slow, lookups) => this.#connector.connect(lost, closing, lookups),
+      undefined,
+      log,
+    )
   }
 
   onDisconnect(listener: () => void): void {
@@ -445,18 +326,14 @@ export class MongoStore implements PooledStore {
     })
   }
 
-  /** All watchers share one change stream. Until it is active, waiters poll. */
   watch(name: string, onChange: ChangeListener): () => void {
-    this.#watchers.set(name, onChange)
-    if (!this.#isChangeStreamLoopRunning) void this.#followChanges()
-    else if (this.#stream) onChange()
-    return () => void this.#watchers.delete(name)
+    return this.#notifications.watch(name, onChange)
   }
 
   diagnose(): Promise<Diagnostic[]> {
     return this.#withConnection(async ({ collectionName }, db) => {
       const hello = await this.#sendHelloAndUpdateClockOffset(db)
-      const servers = [...this.#servers.keys()].toSorted().join(', ')
+      const servers = [...this.#connector.servers.keys()].toSorted().join(', ')
       const namespace = `the collection "${collectionName}" in the database "${db.databaseName}" of ${servers}`
       return diagnose(namespace, hello)
     })
@@ -468,7 +345,7 @@ export class MongoStore implements PooledStore {
   }
 
   reconnect(): Error {
-    const cause = this.#topologyError ?? new Error('the server did not reply')
+    const cause = this.#connector.topologyError ?? new Error('the server did not reply')
     const error = this.#connections.explainSilence(toMongoError(cause, this.#collectionName))
     // The queue would otherwise move to the new pool, and could block that too.
     this.#connections.replaceIfDead({ error, onDead: () => this.#batcher.rejectQueued(error) })
@@ -483,64 +360,10 @@ export class MongoStore implements PooledStore {
   }
 
   async close(): Promise<void> {
-    // An unclosed change stream stays on the server for ten minutes.
-    if (this.#stream)
-      await withReplyTimeout(
-        this.#stream.close(),
-        CLOSE_TIMEOUT_MS,
-        new StallAwareTimerQueue(realRuntime),
-      ).catch(() => {})
+    const streamClosed = this.#notifications.close()
+    if (streamClosed) await streamClosed
     this.#batcher.rejectQueued(closedError('mongodb'))
     this.#connections.close(closedError('mongodb'))
-  }
-
-  /** Keeps a change stream open while there are watchers. */
-  async #followChanges(): Promise<void> {
-    this.#isChangeStreamLoopRunning = true
-    while (this.#hasChangeStreams && this.#watchers.size > 0) {
-      try {
-        await this.#track(
-          this.#connections.useForStream(({ collection }) => this.#readStream(collection)),
-        )
-      } catch (error) {
-        // If the very first stream is rejected, as on a standalone server, fall back to polling.
-        // All other errors are treated as transient.
-        if (!this.#stream && (error as BackendError).code !== 'UNAVAILABLE')
-          this.#hasChangeStreams = false
-        else await new Promise<void>((resolve) => realRuntime.after(STREAM_RETRY_MS, resolve))
-        if (this.#stream) this.#notifyWatchers()
-      }
-    }
-    this.#isChangeStreamLoopRunning = false
-  }
-
-  async #readStream(documents: Collection<StoredDocument>): Promise<void> {
-    const stream = documents.watch<StoredDocument, SummaryChange>(CHANGE_PIPELINE)
-    stream.once('resumeTokenChanged', () => {
-      // The change stream is now active, but omits writes from before it opened. Notify all
-      // watchers, so that they check their documents for missed changes.
-      this.#stream = stream
-      this.#notifyWatchers()
-    })
-    try {
-      while (this.#watchers.size > 0) {
-        // `tryNext()` resolves to null after a second without changes.
-        const change = await stream.tryNext()
-        // A closed stream resolves immediately, which would make this a busy loop.
-        if (stream.closed) throw new Error('the change stream has ended')
-        if (!change) continue
-        const { documentKey, summary, document } = change
-        if (documentKey) this.#watchers.get(documentKey._id)?.(summary, document)
-        else this.#notifyWatchers()
-      }
-    } finally {
-      await stream.close()
-    }
-  }
-
-  /** Makes all watchers poll. */
-  #notifyWatchers(): void {
-    for (const onChange of this.#watchers.values()) onChange()
   }
 
   async #sendHelloAndUpdateClockOffset(db: Db): Promise<HelloReply> {
@@ -587,65 +410,4 @@ function toReadResult(document: StoredDocument | null | undefined, hello: HelloR
     value: document?.value ?? '',
     nowMs: hello.localTime.getTime(),
   }
-}
-
-function closeClient(client: MongoClient): void {
-  // A failure to close gracefully leaves nothing to clean up.
-  client.close(true).catch(() => {})
-  // On a silent server, the driver would delay the exit by a minute to end its sessions.
-  realRuntime.after(CLOSE_TIMEOUT_MS, () => getTopology(client)?.close())
-}
-
-function openCollection(
-  client: MongoClient,
-  timeoutMs: number,
-  { database, collectionName }: MongoNamespace,
-): MongoConnection {
-  const writeConcern = { w: 'majority', wtimeoutMS: toWriteConcernTimeoutMs(timeoutMs) } as const
-  // Override the application's BSON deserialization options.
-  const bsonOptions = { raw: false, promoteValues: true, promoteLongs: true, useBigInt64: false }
-  // The application's read concern or timeout could make change streams fail repeatedly.
-  const unset: object = { readConcern: undefined, timeoutMS: undefined }
-  const db = client.db(database, {
-    ...bsonOptions,
-    ...unset,
-    writeConcern,
-    readPreference: 'primary',
-  })
-  return { db, collection: db.collection(collectionName) }
-}
-
-/**
- * Checks that `lockCollection` does not name a collection of the application, whose documents the
- * TTL index could delete. One document is enough, because no lock is ever added to such a collection.
- *
- * @throws BackendError `INVALID_CONFIG` if it does, and otherwise the driver's error.
- */
-async function assertOwnCollection(
-  documents: Collection<StoredDocument>,
-  options: FindOptions,
-): Promise<void> {
-  const { collectionName } = documents
-  if (collectionName === DEFAULT_COLLECTION) return
-  const sample = await documents.findOne({}, options)
-  if (!sample) return
-  const { _id, version, value, summary } = sample
-  if ([_id, version, value, summary].every((field) => typeof field === 'string')) return
-  throw new BackendError(
-    'INVALID_CONFIG',
-    `mongodb: the collection "${collectionName}" has documents that are not locks; set lockCollection to an unused name`,
-  )
-}
-
-/** @throws BackendError `INVALID_CONFIG` for FerretDB 1, whose updates are not atomic. */
-async function assertSafeServer(db: Db): Promise<void> {
-  // Ignore a failure of `buildInfo`, because servers reject it under the strict Stable API. Any
-  // other cause also fails the first lock command, which reports it.
-  const buildInfo = await db.command({ buildInfo: 1 }).catch(() => undefined)
-  const version: unknown = buildInfo?.['ferretdbVersion']
-  // An embedded FerretDB 1 reports its version as 'unknown'.
-  if (typeof version !== 'string' || /^v?[2-9]/.test(version)) return
-  const message =
-    'mongodb: this server is FerretDB 1, whose updates are not atomic and can grant a lock twice; use MongoDB, or lock in its PostgreSQL database'
-  throw new BackendError('INVALID_CONFIG', message)
 }
