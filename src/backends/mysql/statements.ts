@@ -3,6 +3,7 @@
  * is the result of `formatTable`.
  */
 
+import { MAX_ATTACHED_VALUE_LENGTH } from '../../store/pooled-store.ts'
 import type { ReadResult, WriteRequest } from '../../store/store.ts'
 
 type SqlWithValues = [sql: string, values: unknown[]]
@@ -60,6 +61,23 @@ export const toBatchReadSql = (table: string): string => `SELECT name, version, 
   NULL AS now, NULL AS readOnly, NULL AS logsStatements /*M! , NULL AS semiSync */,
   NULL AS server, NULL AS marker FROM ${table} WHERE name IN (?)
   UNION ALL SELECT NULL, NULL, NULL, ${toServerColumnsSql(table)} FOR UPDATE`
+
+const ATTACHMENT_SQL = `, version, IF(LENGTH(value) <= ${MAX_ATTACHED_VALUE_LENGTH}, value, NULL) AS value`
+/** A poll of more names reads only their summaries, which keeps many idle waiters cheap. */
+const MAX_ATTACHMENTS = 4
+// Waiters poll with this query. A proxy may route it to a lagging replica, which is safe: a stale
+// result only delays a waiter.
+export const toReadSummariesSql = (table: string, nameCount: number): string =>
+  `SELECT name, summary${nameCount > MAX_ATTACHMENTS ? '' : ATTACHMENT_SQL} FROM ${table} WHERE name IN (?)`
+// `expires_at` is truncated to seconds, so a lease may last until the end of that second. The index
+// on that column covers the query and provides its order, so the server needs no hint.
+export const toUnexpiredNamesSql = (table: string): string =>
+  `SELECT name FROM ${table} WHERE expires_at >= UTC_TIMESTAMP() ORDER BY expires_at LIMIT ?`
+export const toNamesFromSql = (table: string): string =>
+  `SELECT name, expires_at < UTC_TIMESTAMP() AS isExpired FROM ${table} FORCE INDEX (PRIMARY)
+  WHERE name >= ? ORDER BY name LIMIT ?`
+export const toDeleteExpiredSql = (table: string): string =>
+  `DELETE FROM ${table} WHERE expires_at < UTC_TIMESTAMP() - INTERVAL 1 DAY LIMIT 1000`
 
 const EXPIRES_AT_SQL = 'UTC_TIMESTAMP() + INTERVAL ? SECOND'
 const INSERT_COLUMNS_SQL = '(version, value, summary, expires_at, name) VALUES'

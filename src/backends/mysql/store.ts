@@ -19,12 +19,7 @@ import { nextLoopIteration } from '../../runtime/next-tick.ts'
 import { realRuntime } from '../../runtime/runtime.ts'
 import { RequestBatcher } from '../../store/batch.ts'
 import { listUnexpired, type ScannedName } from '../../store/list-unexpired.ts'
-import {
-  MAX_ATTACHED_VALUE_LENGTH,
-  type PoolActivity,
-  type PooledStore,
-  type SummaryUpdate,
-} from '../../store/pooled-store.ts'
+import type { PoolActivity, PooledStore, SummaryUpdate } from '../../store/pooled-store.ts'
 import { MAX_CLOCK_SKEW_MS, type ReadResult, type WriteRequest } from '../../store/store.ts'
 import { AbandonedThreads } from './abandoned-threads.ts'
 import { BatchExecutor } from './batch.ts'
@@ -42,6 +37,13 @@ import { NewServerDetector } from './new-server-detector.ts'
 import { ConnectionPool, MAX_CONNECTIONS, type SessionSetting, type Statement } from './pool.ts'
 import { READ_ONLY_MESSAGE, assertLocksAreReplicated } from './replication.ts'
 import {
+  isReadOnly,
+  REPLICATION_ROLE_TTL_MS,
+  type ReplicationRole,
+  toReplicationRole,
+  UNKNOWN_ROLE,
+} from './role.ts'
+import {
   type AllowedServers,
   type ReadRow,
   type ServerRow,
@@ -50,6 +52,10 @@ import {
   toReadSql,
   toWriteStatement,
   wrapSqlToFailIfKilled,
+  toDeleteExpiredSql,
+  toNamesFromSql,
+  toReadSummariesSql,
+  toUnexpiredNamesSql,
 } from './statements.ts'
 import {
   assertOwnTable,
@@ -62,46 +68,14 @@ import {
 } from './table.ts'
 import { readTopology, type Topology } from './topology.ts'
 
-// Waiters poll with this query. A proxy may route it to a lagging replica, which is safe: a stale
-// result only delays a waiter.
-const toReadSummariesSql = (table: string, nameCount: number): string =>
-  `SELECT name, summary${nameCount > MAX_ATTACHMENTS ? '' : ATTACHMENT_SQL} FROM ${table} WHERE name IN (?)`
-const ATTACHMENT_SQL = `, version, IF(LENGTH(value) <= ${MAX_ATTACHED_VALUE_LENGTH}, value, NULL) AS value`
-/** A poll of more names reads only their summaries, which keeps many idle waiters cheap. */
-const MAX_ATTACHMENTS = 4
-// `expires_at` is truncated to seconds, so a lease may last until the end of that second. The index
-// on that column covers the query and provides its order, so the server needs no hint.
-const toUnexpiredNamesSql = (table: string): string =>
-  `SELECT name FROM ${table} WHERE expires_at >= UTC_TIMESTAMP() ORDER BY expires_at LIMIT ?`
-const toNamesFromSql = (table: string): string =>
-  `SELECT name, expires_at < UTC_TIMESTAMP() AS isExpired FROM ${table} FORCE INDEX (PRIMARY)
-  WHERE name >= ? ORDER BY name LIMIT ?`
-const toDeleteExpiredSql = (table: string): string =>
-  `DELETE FROM ${table} WHERE expires_at < UTC_TIMESTAMP() - INTERVAL 1 DAY LIMIT 1000`
 /**
  * On average, one in this many writes also deletes old rows. The choice is random, because a
  * short-lived process would never reach a counter's threshold.
  */
 const WRITES_PER_CLEANUP = 500
 
-/**
- * How long writes rely on the `read_only` status that the last read returned. This bounds how long
- * a client can keep writing to a demoted primary during a switchover.
- */
-const REPLICATION_ROLE_TTL_MS = 1000
-
 const ABANDONED_THREADS_MESSAGE =
   'earlier statements of this client are still running on the server; check SHOW PROCESSLIST for a stalled replica or disk'
-
-/** The server's replication role, as reported by the last read. */
-interface ReplicationRole {
-  readonly isReadOnly: boolean
-  readonly isSemiSyncMariadb: boolean
-  /** Whether replicas replay statements, and would evaluate their conditions again. */
-  readonly logsStatements: boolean
-  /** The monotonic time until which a write may rely on this role without a new read. */
-  readonly trustedUntil: number
-}
 
 export class MysqlStore implements PooledStore {
   readonly kind = 'mysql'
@@ -140,12 +114,7 @@ export class MysqlStore implements PooledStore {
   #newServerListener = (_event: NewServerEvent): void => {}
   /** `false` if a proxy or a compatible server rejects the columns that identify the server. */
   #identifiesServer = true
-  #role: ReplicationRole = {
-    isReadOnly: false,
-    isSemiSyncMariadb: false,
-    logsStatements: false,
-    trustedUntil: -Infinity,
-  }
+  #role: ReplicationRole = UNKNOWN_ROLE
   #lastReadOnlyDisconnectAt = -Infinity
   #topology: Topology | undefined
   /**
@@ -288,7 +257,7 @@ export class MysqlStore implements PooledStore {
     const sentAt = realRuntime.monotonicMs()
     const row = await this.#selectRow(name, setting, this.#identifiesServer)
     if (this.#mustCheckServer(row)) await this.#detector.check(row, this.#topology)
-    this.#updateRole(row, sentAt)
+    this.#role = toReplicationRole(row, sentAt)
     return toReadResult(row, row)
   }
 
@@ -315,7 +284,7 @@ export class MysqlStore implements PooledStore {
     const sentAt = realRuntime.monotonicMs()
     const { serverRow, results } = await this.#batches.read(names)
     if (this.#mustCheckServer(serverRow)) await this.#detector.check(serverRow, this.#topology)
-    this.#updateRole(serverRow, sentAt)
+    this.#role = toReplicationRole(serverRow, sentAt)
     return results
   }
 
@@ -333,18 +302,6 @@ export class MysqlStore implements PooledStore {
   get #allowedServers(): AllowedServers {
     if (this.#role.logsStatements || !this.#identifiesServer) return undefined
     return this.#detector.allowedServers
-  }
-
-  #updateRole(row: ReadRow, sentAt: number): void {
-    const logsStatements = Number(row.logsStatements) === 1
-    this.#role = {
-      isReadOnly: isReadOnly(row),
-      isSemiSyncMariadb: Number(row.semiSync) === 1,
-      logsStatements,
-      // With statement-based replication, require a read before every write. A write that skips the
-      // read carries a deadline, which a replica would check again by its own clock.
-      trustedUntil: logsStatements ? -Infinity : sentAt + REPLICATION_ROLE_TTL_MS,
-    }
   }
 
   async #writeRow(request: WriteRequest): Promise<boolean> {
@@ -544,8 +501,4 @@ export class MysqlStore implements PooledStore {
       throw new BackendError('UNAVAILABLE', toMysqlError(thrown).message, { cause: thrown })
     }
   }
-}
-
-function isReadOnly({ readOnly }: ServerRow): boolean {
-  return !['0', 'OFF'].includes(String(readOnly))
 }
