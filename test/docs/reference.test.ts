@@ -269,7 +269,7 @@ describe('the documents', () => {
       'backends/postgres/schema.ts',
       'backends/etcd/queue/records.ts',
       'store/codec.ts',
-      'backends/file/segment-log.ts',
+      'backends/file/segments.ts',
     ]
     const formats = files.map(
       (file) => /(?:FORMAT|VERSION) = (\d+)/.exec(readPage(`src/${file}`))![1],

@@ -25,13 +25,14 @@ import type {
   RenewResult,
   AcquireResult,
 } from '../../contract.ts'
-import { BackendError, StoreRemovedError } from '../../errors/errors.ts'
+import { StoreRemovedError } from '../../errors/errors.ts'
 import type { QueueEntry } from '../../queue/entry.ts'
 import type { ClockReading } from '../../queue/expiry.ts'
 import type { LockTable } from '../../queue/lock-table.ts'
 import { nextTick, nextLoopIteration } from '../../runtime/next-tick.ts'
+import { isReplaceableLogError, replaceAbandonedLog } from './abandoned-log.ts'
 import { Announcements } from './announcements.ts'
-import { hasChildren, listChildren, observeChildren } from './children.ts'
+import { UnconfirmedRebootError } from './boot-check.ts'
 import { createMachineClock, type FileClock } from './clock.ts'
 import {
   type FileModes,
@@ -43,12 +44,12 @@ import {
 } from './directory.ts'
 import { toFileError } from './errors.ts'
 import { isInstanceId, type LogOp } from './log-line.ts'
-import { areAllOwnersGone, type OpenStore, OwnerMonitor } from './owner-monitor.ts'
+import { type OpenStore, OwnerMonitor } from './owner-monitor.ts'
 import { Peers, createInstanceId } from './peers.ts'
 import { LOCAL_POLICY } from './policy.ts'
-import { hasOwnerExited, identifySelf, type ProcessRecord } from './processes.ts'
+import { catchUpAndCheckExited, ProcessRecorder } from './process-recorder.ts'
 import type { Replica, OpResult } from './replica.ts'
-import { SegmentLog, sealNewestSegment, UnconfirmedRebootError } from './segment-log.ts'
+import { SegmentLog } from './segment-log.ts'
 
 type ReadSnapshots = (table: LockTable, now: ClockReading) => (QueueSnapshot | null)[]
 
@@ -103,18 +104,7 @@ export class FileBackend implements Backend {
     readLog: () => this.#handleWakeup(),
   })
   #store: OpenStore | undefined
-  /**
-   * Stops tracking child processes. They are recorded in the log because the kernel reports only
-   * this process's death to its peers, not whether its children are still running.
-   */
-  readonly #stopObservingChildren: () => void
-  /** The current record of this process and its children. `undefined` until it is computed. */
-  #processRecord: ProcessRecord | undefined
-  /**
-   * Whether a child has inherited the handle from `openLivenessHandle`. This instance then counts
-   * as alive while the handle is open, and child processes are no longer recorded in the log.
-   */
-  #isLivenessHandleShared = false
+  readonly #processRecorder: ProcessRecorder
   /**
    * The entries whose release could not be written, as on a full disk. `undefined` until a release
    * has failed. It may then still be empty, because a failed `acquire` can take effect later.
@@ -132,7 +122,10 @@ export class FileBackend implements Backend {
     this.#isShared = options.shared ?? false
     this.#fileMode = getFileModes(this.#isShared).file
     this.#clock = options.clock ?? createMachineClock()
-    this.#stopObservingChildren = observeChildren(() => this.#handleChildrenChange())
+    this.#processRecorder = new ProcessRecorder({
+      getStore: () => this.#store,
+      ownsEntryInUse: () => this.#ownsEntryInUse(),
+    })
   }
 
   /** The absolute path of the store's directory. */
@@ -165,9 +158,7 @@ export class FileBackend implements Backend {
    */
   openLivenessHandle(): number | string {
     return this.#withStore(({ peers, log }) => {
-      log.commit([{ op: 'setHasChildren', hasChildren: false }, { op: 'setProcessRecord' }])
-      this.#isLivenessHandleShared = true
-      this.#stopObservingChildren()
+      this.#processRecorder.withdraw(log)
       return peers.openLivenessHandle()
     })
   }
@@ -281,7 +272,7 @@ export class FileBackend implements Backend {
     // must stay alive until the process exits.
     const asIfKilled = this.#unreleasedEntries !== undefined
     if (asIfKilled && this.#ownsEntryInUse()) return this.#announcements.stopMonitoring()
-    this.#stopObservingChildren()
+    this.#processRecorder.close()
     this.#closeStore({ asIfKilled })
   }
 
@@ -351,7 +342,7 @@ export class FileBackend implements Backend {
         if (store.peers.lacksSocket && !needsPipes) ops.push({ op: 'requirePipes' })
         // Record that this process has children, so that its locks are not freed at its death while
         // they run. Even a child older than the lock, such as a pool worker, may work under it.
-        if (!this.#isLivenessHandleShared && hasChildren())
+        if (this.#processRecorder.hasChildrenToRecord)
           ops.push({ op: 'setHasChildren', hasChildren: true })
         const opResults = store.log.commit(ops)
         // The commit may have replayed `requirePipes` from a process that cannot use sockets. Open
@@ -370,57 +361,23 @@ export class FileBackend implements Backend {
     }
   }
 
-  /**
-   * Replaces a log that has an incompatible format or predates this boot, and is no longer in use.
-   * Otherwise acquisitions would fail after an upgrade that skips several versions, or a power cut.
-   *
-   * Every existing user can be detected by its socket or pipe. An incompatible log is sealed first,
-   * so no new process can start using it. The other kind needs no seal yet: once a new process has
-   * written to it, it no longer predates this boot.
-   *
-   * @throws `error` if it has another cause, or if the log is still in use.
-   */
+  /** @throws `error` if a new log would not cure it, or if the log is still in use. */
   async #replaceAbandonedLog(error: unknown): Promise<void> {
-    if (this.#isClosed || !(error instanceof BackendError)) throw error
-    const mayHaveRebooted = error instanceof UnconfirmedRebootError
-    if (!mayHaveRebooted && error.code !== 'INCOMPATIBLE_VERSION') throw error
+    if (this.#isClosed || !isReplaceableLogError(error)) throw error
     const { directory } = this
-    const instance = createInstanceId()
     this.#closeStore()
-    let peers: Peers | undefined
-    try {
-      peers = new Peers(directory, instance, 0o600, {
-        onWakeup: () => {},
-        onDeath: () => {},
-        hasExited: () => false,
-      })
-      const segmentNumber = mayHaveRebooted
-        ? error.segmentNumber
-        : sealNewestSegment(directory, this.#fileMode, instance, this.#clock.now().wallMs)
-      const pids = await peers.listPids()
-      const isAbandoned =
-        pids.length === 0 && (!mayHaveRebooted || (await areAllOwnersGone(error.replica, peers)))
-      try {
-        // Another process may already have started a new log.
-        this.#getOrOpenStore(isAbandoned ? segmentNumber : undefined)
-      } catch (openError) {
-        if (pids.length === 0 || mayHaveRebooted) throw openError
-        throw new BackendError(
-          error.code,
-          `${error.message}, or stop the processes that use it: pid ${pids.join()}. If they have already exited, remove ${directory}`,
-        )
-      }
-    } catch (cause) {
-      throw toFileError(directory, cause)
-    } finally {
-      peers?.close()
-    }
+    await replaceAbandonedLog(error, {
+      directory,
+      fileMode: this.#fileMode,
+      clock: this.#clock,
+      openStore: (abandonedSegment) => void this.#getOrOpenStore(abandonedSegment),
+    })
   }
 
   #runMaintenance(): void {
     try {
       this.#store?.log.rotateIfNeeded()
-      this.#writeProcessRecordIfChanged()
+      this.#processRecorder.writeIfChanged()
     } catch {
       // The batch has already succeeded. If the log is unusable, for example because the disk is
       // full, the next command reports the error.
@@ -456,7 +413,7 @@ export class FileBackend implements Backend {
     const peers = new Peers(directory, instance, modes.file, {
       onWakeup: () => this.#handleWakeup(),
       onDeath: (deadInstance) => void this.#monitor.recordDeath(deadInstance, peers),
-      hasExited: (other) => this.#catchUpAndCheckExited(other),
+      hasExited: (other) => catchUpAndCheckExited(this.#store?.log, other),
     })
     const log = this.#openLog(directory, modes, instance, peers, abandonedSegment)
     this.#store = { instanceId: instance, log, peers }
@@ -481,55 +438,6 @@ export class FileBackend implements Backend {
     } catch (error) {
       peers.close()
       throw error
-    }
-  }
-
-  /**
-   * Writes the identities of this process and its children to the log, unless they are up to date
-   * there. A failed write is safe: without a record, peers do not conclude that they have exited.
-   */
-  #writeProcessRecordIfChanged(): void {
-    const store = this.#store
-    if (!store || this.#isLivenessHandleShared) return
-    const record = (this.#processRecord ??= createProcessRecord())
-    if (store.log.replica.processes.get(store.instanceId) !== record)
-      store.log.commit([{ op: 'setProcessRecord', record }])
-  }
-
-  /**
-   * Records this process's current children in the log. The write is synchronous, because this
-   * process may be killed as soon as a new child has started, and its locks must then stay held.
-   */
-  #handleChildrenChange(): void {
-    this.#processRecord = undefined
-    if (!this.#store) return
-    this.#processRecord = createProcessRecord()
-    try {
-      this.#store.log.commit([
-        { op: 'setHasChildren', hasChildren: hasChildren() },
-        { op: 'setProcessRecord', record: this.#processRecord },
-      ])
-    } catch {
-      // This runs inside `spawn()`, which must not throw. The next command reports the error.
-      // Peers know nothing of the child, so the exit of this process must not free its locks.
-      if (hasChildren() && this.#ownsEntryInUse()) this.#store.peers.removeOwnFiles()
-    }
-  }
-
-  #catchUpAndCheckExited(instance: string): boolean {
-    const log = this.#store?.log
-    const record = log?.replica.processes.get(instance)
-    try {
-      if (!log || !record || !hasOwnerExited(record)) return false
-      // The instance's process has exited, but it may first have passed its liveness handle to a
-      // child, which keeps the instance alive. It then withdrew its process record, so read the
-      // rest of the log and check that the record still exists.
-      log.catchUp()
-      return log.replica.processes.has(instance)
-    } catch {
-      // The log is unreadable, so assume that the instance is alive. The next lock command reports
-      // the error.
-      return false
     }
   }
 
@@ -596,11 +504,6 @@ export class FileBackend implements Backend {
     ])
       if (owner === instance) this.#listeners.emit({ type: 'request-changed', name, fencingToken })
   }
-}
-
-function createProcessRecord(): ProcessRecord | undefined {
-  const self = identifySelf()
-  return self && { ...self, children: listChildren() }
 }
 
 function findHighestFencingToken(results: readonly OpResult[]): number {

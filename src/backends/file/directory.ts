@@ -15,6 +15,7 @@ import {
   statfsSync,
   statSync,
   writeFileSync,
+  readdirSync,
 } from 'node:fs'
 import { homedir, userInfo } from 'node:os'
 import { dirname, isAbsolute, join, resolve } from 'node:path'
@@ -249,4 +250,11 @@ function assertSafePermissions(directory: string, isShared: boolean): void {
       `the lock store ${directory} is a symbolic link that belongs to another user; use a directory of your own: file:/some/dir`,
     )
   }
+}
+
+/** Lists the numbers in the file names that consist of `prefix` and a number. */
+export function listFileNumbers(directory: string, prefix: string): number[] {
+  return readdirSync(directory)
+    .filter((name) => name.startsWith(prefix) && /^\d{1,16}$/.test(name.slice(prefix.length)))
+    .map((name) => Number(name.slice(prefix.length)))
 }

@@ -16,20 +16,9 @@
  * pid is the only evidence (`processes.ts`).
  */
 
-import {
-  chmodSync,
-  closeSync,
-  constants,
-  existsSync,
-  lstatSync,
-  lutimesSync,
-  openSync,
-  readdirSync,
-  renameSync,
-  type Stats,
-} from 'node:fs'
+import { chmodSync, closeSync, existsSync, renameSync } from 'node:fs'
 import { connect, createServer, type Server, type Socket } from 'node:net'
-import { basename, dirname, join } from 'node:path'
+import { dirname } from 'node:path'
 import { toPages } from '../../backend-kit/to-pages.ts'
 import { getErrorCode } from '../../errors/error-info.ts'
 import { BackendError, StoreRemovedError } from '../../errors/errors.ts'
@@ -37,29 +26,23 @@ import {
   DEAD_SOCKET_ERROR_CODE,
   REFUSES_WHEN_BACKLOG_FULL,
   IS_WINDOWS,
-  resolveSocketPath,
 } from '../../runtime/platform.ts'
 import { realRuntime, type Timer } from '../../runtime/runtime.ts'
 import { hasPipeReader, openPipe } from './pipe.ts'
-import { assertNoLink, createFile, MAX_OPEN_FILES, NO_FOLLOW_FLAGS, tryUnlink } from './safe-fs.ts'
+import { MAX_OPEN_FILES } from './safe-fs.ts'
+import { parseInstanceId, SocketFiles } from './socket-files.ts'
 
 /** If a store has more sockets than this, a process that opens it removes those of dead peers. */
 const CLEANUP_SOCKET_THRESHOLD = 16
 const CLEANUP_MIN_AGE_MS = 60_000
-const TOUCH_INTERVAL_MS = 3_600_000
 /** The bounds of the exponential backoff for reconnecting to a peer that is not proven dead. */
 const MIN_BACKOFF_MS = 2
 const MAX_BACKOFF_MS = 200
-const PIPE_SUFFIX = '.pipe'
 /** The content of wakeups is irrelevant, so all sockets read into the same small buffer. */
 const WAKEUP_READ_BUFFER = Buffer.alloc(64)
 
 /** The number of digits in the longest pid on any supported system. */
 const PID_DIGITS = 7
-/** The name of an instance's socket or pipe, or its temporary name. */
-const PEER_FILE_NAME = /^[\w-]{15}\d{7}(?:\.pipe)?~?$/
-/** A path on which every connection fails, without proving a death. */
-const UNREACHABLE_PATH = '/dev/null/unreachable'
 
 /** Creates a fixed-length ID for a backend instance: random characters followed by the pid. */
 export function createInstanceId(): string {
@@ -87,8 +70,7 @@ interface Peer {
 
 export class Peers {
   readonly #instanceId: string
-  readonly #socketDirectory: string
-  readonly #socketDirectoryFd: number
+  readonly #files: SocketFiles
   readonly #fileMode: number
   readonly #callbacks: PeerEvents
   readonly #peers = new Map<string, Peer>()
@@ -100,14 +82,12 @@ export class Peers {
   /** The pipe's descriptor. `undefined` if not opened yet, `-1` if this instance will have none. */
   #pipeFd: number | undefined
   #isLivenessHandleShared = false
-  #touchedAt = 0
   #isWatching = false
   #isClosed = false
 
   constructor(storeDirectory: string, instance: string, mode: number, events: PeerEvents) {
     this.#instanceId = instance
-    this.#socketDirectory = join(storeDirectory, 's')
-    this.#socketDirectoryFd = openSync(this.#socketDirectory, constants.O_RDONLY | NO_FOLLOW_FLAGS)
+    this.#files = new SocketFiles(storeDirectory, instance, mode)
     this.#fileMode = mode
     this.#callbacks = events
   }
@@ -119,7 +99,7 @@ export class Peers {
    * @param needsPipes - Whether any user of the store is unable to probe sockets.
    */
   listen(needsPipes: boolean): void {
-    if (this.#server || this.#lacksSocket) this.#refreshFileTimestamps()
+    if (this.#server || this.#lacksSocket) this.#files.refreshTimestamps()
     else this.#openSocket()
     if ((needsPipes || this.#lacksSocket) && this.#pipeFd === undefined) this.#openPipe()
   }
@@ -130,7 +110,7 @@ export class Peers {
   }
 
   #openSocket(): void {
-    this.#assertDirectoryIsNoLink()
+    this.#files.assertDirectoryIsNoLink()
     this.#cleanUpDeadPeers()
     const server = createServer((socket) => this.#accept(socket))
     // A later socket error must not crash the process. Without wakeups, waiters still poll.
@@ -140,7 +120,7 @@ export class Peers {
     if (IS_WINDOWS) {
       const isShared = this.#fileMode !== 0o600
       server.listen({
-        path: this.#getSocketPath(this.#instanceId),
+        path: this.#files.getSocketPath(this.#instanceId),
         exclusive: true,
         readableAll: isShared,
         writableAll: isShared,
@@ -150,42 +130,42 @@ export class Peers {
       // - Until it listens, a socket refuses connections, which peers would take as proof of death.
       // - Node unlinks the bound name when a thread or program ends, and a missing file cannot
       //   prove a death.
-      const path = this.#getSocketPath(`${this.#instanceId}~`)
+      const path = this.#files.getSocketPath(`${this.#instanceId}~`)
       try {
         server.listen({ path, backlog: 4096, exclusive: true })
         // A sandbox may allow bind but deny listen. Peers would then consider this instance dead.
         if (!server.listening) throw new Error('not allowed to listen')
         chmodSync(path, this.#fileMode)
-        renameSync(path, this.#getSocketPath(this.#instanceId))
+        renameSync(path, this.#files.getSocketPath(this.#instanceId))
       } catch (error) {
         // Socket setup has failed. Close the server, which would otherwise keep this process alive.
         server.close()
-        if (!existsSync(this.#socketDirectory))
-          throw new StoreRemovedError(dirname(this.#socketDirectory), { cause: error })
-        this.#assertCanCreateFiles()
+        if (!existsSync(this.#files.directory))
+          throw new StoreRemovedError(dirname(this.#files.directory), { cause: error })
+        this.#files.assertCanCreateFiles()
         this.#lacksSocket = true
         return
       }
     }
     server.unref()
     this.#server = server
-    this.#touchedAt = realRuntime.monotonicMs()
+    this.#files.recordCreation()
   }
 
   #openPipe(): void {
-    this.#assertDirectoryIsNoLink()
+    this.#files.assertDirectoryIsNoLink()
     // Do not open a pipe if a child has already inherited the socket: the child would lack the
     // pipe, so this instance would look dead while the child still runs. Peers that cannot use
     // sockets then rely on the TTL.
     this.#pipeFd = this.#isLivenessHandleShared
       ? -1
-      : (openPipe(this.#getPipePath(this.#instanceId), this.#fileMode) ?? -1)
+      : (openPipe(this.#files.getPipePath(this.#instanceId), this.#fileMode) ?? -1)
     if (this.#pipeFd >= 0 || !this.#lacksSocket) return
     this.#pipeFd = undefined
-    this.#assertCanCreateFiles()
+    this.#files.assertCanCreateFiles()
     throw new BackendError(
       'PERMISSION_DENIED',
-      `the lock store ${dirname(this.#socketDirectory)}: neither a Unix socket nor a named pipe can be created there; ` +
+      `the lock store ${dirname(this.#files.directory)}: neither a Unix socket nor a named pipe can be created there; ` +
         'use a directory on another file system: file:/some/dir',
     )
   }
@@ -200,7 +180,7 @@ export class Peers {
     // this process's pid does not tell the waiter whether a child is still running.
     this.listen(!IS_WINDOWS)
     this.#isLivenessHandleShared = true
-    if (IS_WINDOWS) return this.#getSocketPath(getWatchdogPipeName(this.#instanceId))
+    if (IS_WINDOWS) return this.#files.getSocketPath(getWatchdogPipeName(this.#instanceId))
     if (this.#pipeFd !== undefined && this.#pipeFd >= 0) return this.#pipeFd
     const { _handle: handle } = this.#server as Server & {
       readonly _handle?: { readonly fd: number }
@@ -255,7 +235,7 @@ export class Peers {
   /** @param name - The socket's name, if it is not the instance ID. */
   #probeSocket(instance: string, name: string = instance): Promise<Liveness> {
     return new Promise((resolve) => {
-      const socket = connect(this.#getPeerAddress(name))
+      const socket = connect(this.#files.getPeerAddress(name))
       socket.once('connect', () => {
         socket.destroy()
         resolve('alive')
@@ -268,13 +248,7 @@ export class Peers {
    * Lists the pids that may be using the store. On Windows, this includes users of other stores.
    */
   async listPids(): Promise<readonly number[]> {
-    const [directory, prefix] = IS_WINDOWS
-      ? [dirname(this.#getSocketPath('')), basename(this.#getSocketPath(''))]
-      : [this.#socketDirectory, '']
-    const names = readdirSync(directory).filter((name) =>
-      IS_WINDOWS ? name.startsWith(prefix) : this.#statPeerFile(name),
-    )
-    const instances = names.map((name) => parseInstanceId(name.slice(prefix.length)))
+    const instances = this.#files.listInstances()
     const dead = await this.findDead(instances)
     return [...new Set(instances.filter((instance) => !dead.has(instance)).map(parsePid))]
   }
@@ -285,15 +259,12 @@ export class Peers {
   removeDead(instance: string): void {
     const peer = this.#peers.get(instance)
     if (peer) this.#disconnect(instance, peer)
-    for (const name of [instance, instance + PIPE_SUFFIX])
-      if (PEER_FILE_NAME.test(name) && this.#statPeerFile(name))
-        tryUnlink(join(this.#socketDirectory, name))
+    this.#files.remove(instance)
   }
 
   /** Without its socket and pipe, this instance cannot be proven dead, so its TTLs apply. */
   removeOwnFiles(): void {
-    tryUnlink(join(this.#socketDirectory, this.#instanceId))
-    tryUnlink(this.#getPipePath(this.#instanceId))
+    this.#files.removeOwn()
   }
 
   /** @param asIfKilled - Leaves the socket and pipe files, by which peers then prove a death. */
@@ -308,30 +279,7 @@ export class Peers {
     if (!asIfKilled) this.removeOwnFiles()
     this.#server?.close()
     if (this.#pipeFd !== undefined && this.#pipeFd >= 0) closeSync(this.#pipeFd)
-    closeSync(this.#socketDirectoryFd)
-  }
-
-  /**
-   * Refreshes the timestamps of the socket and pipe, so that cleaners of `/tmp` keep them while a
-   * lock is held for weeks. systemd-tmpfiles removes files after ten days. It spares live sockets,
-   * but only by their bound name, and this one was renamed. Without the file, a crash would not be
-   * detected until the TTL expires.
-   */
-  #refreshFileTimestamps(): void {
-    const now = realRuntime.monotonicMs()
-    if (now - this.#touchedAt < TOUCH_INTERVAL_MS) return
-    this.#touchedAt = now
-    const seconds = realRuntime.wallMs() / 1000
-    for (const path of [
-      this.#getSocketPath(this.#instanceId),
-      this.#getPipePath(this.#instanceId),
-    ]) {
-      try {
-        lutimesSync(path, seconds, seconds)
-      } catch {
-        // The file was never created or has been removed. Peers then fall back to the TTL.
-      }
-    }
+    this.#files.close()
   }
 
   #accept(socket: Socket): void {
@@ -374,7 +322,7 @@ export class Peers {
       buffer: WAKEUP_READ_BUFFER,
       callback: () => (this.#callbacks.onWakeup(), true),
     }
-    const socket = connect({ path: this.#getPeerAddress(name), onread })
+    const socket = connect({ path: this.#files.getPeerAddress(name), onread })
     let isDead = false
     let connectedAt: number | undefined
     peer.socket = socket
@@ -430,11 +378,11 @@ export class Peers {
   }
 
   #cleanUpDeadPeers(): void {
-    const names = readdirSync(this.#socketDirectory).filter((name) => PEER_FILE_NAME.test(name))
+    const names = this.#files.listNames()
     if (names.length <= CLEANUP_SOCKET_THRESHOLD) return
     for (const name of names) {
       // Skip new sockets: one that is bound but not yet listening would look dead.
-      const modifiedAt = this.#statPeerFile(name)?.mtimeMs ?? Infinity
+      const modifiedAt = this.#files.stat(name)?.mtimeMs ?? Infinity
       if (realRuntime.wallMs() - modifiedAt < CLEANUP_MIN_AGE_MS) continue
       const instance = parseInstanceId(name)
       void this.probe(instance).then((liveness) => {
@@ -448,8 +396,8 @@ export class Peers {
    * sandbox may have denied the connection.
    */
   #classifyConnectError(error: Error, instance: string): Liveness {
-    const hasPipe = this.#statPeerFile(instance + PIPE_SUFFIX) !== undefined
-    const isOpen = hasPipe ? hasPipeReader(this.#getPipePath(instance)) : undefined
+    const hasPipe = this.#files.hasPipe(instance)
+    const isOpen = hasPipe ? hasPipeReader(this.#files.getPipePath(instance)) : undefined
     if (isOpen === true) return 'alive'
     return isOpen === false ||
       provesDeath(error, instance) ||
@@ -466,58 +414,8 @@ export class Peers {
    * between the two checks.
    */
   #hasExitedWithoutClosing(instance: string): boolean {
-    return this.#callbacks.hasExited(instance) && this.#statPeerFile(instance) !== undefined
+    return this.#callbacks.hasExited(instance) && this.#files.stat(instance) !== undefined
   }
-
-  /**
-   * Throws the file system's error if no file can be created at all, as on a full disk. Neither
-   * `listen` nor `mkfifo` tells its caller why it has failed, so that would look like a sandbox.
-   */
-  #assertCanCreateFiles(): void {
-    const path = join(dirname(this.#socketDirectory), `tmp.${this.#instanceId}.0`)
-    tryUnlink(path)
-    closeSync(createFile(path, this.#fileMode))
-    tryUnlink(path)
-  }
-
-  /** The directory may have been replaced since the store was opened. */
-  #assertDirectoryIsNoLink(): void {
-    assertNoLink(this.#socketDirectory, lstatSync(this.#socketDirectory, { throwIfNoEntry: false }))
-  }
-
-  /**
-   * Returns the status of a socket or pipe in the store, or `undefined` for anything else. Names
-   * come from the log, where any user of the store can forge them.
-   */
-  #statPeerFile(name: string): Stats | undefined {
-    try {
-      const stats = lstatSync(join(this.#socketDirectory, name), { throwIfNoEntry: false })
-      if (!stats?.isSocket() && !stats?.isFIFO()) return undefined
-      this.#assertDirectoryIsNoLink()
-      return stats
-    } catch {
-      // Like a missing file, this proves nothing about the peer, and the TTL applies.
-      return undefined
-    }
-  }
-
-  /** Returns the address to connect to. `connect` would follow a link to any service's socket. */
-  #getPeerAddress(name: string): string {
-    return IS_WINDOWS || this.#statPeerFile(name) ? this.#getSocketPath(name) : UNREACHABLE_PATH
-  }
-
-  #getSocketPath(instance: string): string {
-    return resolveSocketPath(this.#socketDirectory, this.#socketDirectoryFd, instance)
-  }
-
-  #getPipePath(instance: string): string {
-    return join(this.#socketDirectory, instance + PIPE_SUFFIX)
-  }
-}
-
-/** Returns the instance ID in the file name of a socket or pipe. */
-function parseInstanceId(name: string): string {
-  return name.endsWith(PIPE_SUFFIX) ? name.slice(0, -PIPE_SUFFIX.length) : name
 }
 
 function parsePid(instance: string): number {

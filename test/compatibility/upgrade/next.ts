@@ -97,7 +97,7 @@ const READ_NEW_FORMAT: readonly Patch[] = [
     replace: 'holdfast > RECORD_FORMAT_VERSION + 1',
   },
   {
-    file: 'backends/file/segment-log.ts',
+    file: 'backends/file/segments.ts',
     find: 'header.format !== LOG_FORMAT_VERSION',
     replace: 'header.format > LOG_FORMAT_VERSION + 1',
   },
@@ -120,7 +120,7 @@ const WRITE_NEW_FORMAT: readonly Patch[] = [
     replace: 'const RECORD_FORMAT_VERSION = 1 + ',
   },
   {
-    file: 'backends/file/segment-log.ts',
+    file: 'backends/file/segments.ts',
     find: 'const LOG_FORMAT_VERSION = ',
     replace: 'const LOG_FORMAT_VERSION = 1 + ',
   },

@@ -7,8 +7,8 @@
  *
  *   names/HASH/N            version N of one lock's queue; the highest version is current
  *   names/HASH/tmp.TIME.*   a version that is being written
- *   names/stray.*           a foreign file that was in the way (`network-fs-entries.ts`)
- *   names/expiry/           the index for removing unused folders (`network-fs-expiry.ts`)
+ *   names/stray.*           a foreign file that was in the way (`entries.ts`)
+ *   names/expiry/           the index for removing unused folders (`expiry.ts`)
  */
 
 import { createHash } from 'node:crypto'
