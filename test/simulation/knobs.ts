@@ -40,7 +40,7 @@ export const COUNT_KNOBS: KnobTable = {
   'store/poller.ts': { MAX_SINGLE_READS: [1, 2], MAX_BATCH_SIZE: [2] },
   'store/resent-writes.ts': { MAX_RECEIPTS: [1, 2] },
   'store/waiter-monitor.ts': { MAX_WATCH_POSITION: [1, 2] },
-  'backends/etcd/grpc/transaction-batcher.ts': { MAX_BATCH_SIZE: [2, 3], MAX_IN_FLIGHT: [2] },
+  'backends/etcd/grpc/batch.ts': { MAX_BATCH_SIZE: [2, 3], MAX_IN_FLIGHT: [2] },
   'backends/etcd/backend.ts': { LIST_PAGE_SIZE: [1, 2] },
   'backends/etcd/queue/leases.ts': { MAX_KEEP_ALIVE_BATCH_SIZE: [2] },
   'backends/etcd/queue/queues.ts': { SHORT_QUEUE_LENGTH: [2, 4] },

@@ -1,5 +1,5 @@
 import type { Store } from '../../store/index.ts'
-import type { ApiClient } from './api-client.ts'
+import type { ApiClient } from './connection.ts'
 import { DELETE_AT, LEASES, RETENTION_MS, getDocumentName, listPage } from './lease.ts'
 
 /** The document with the position of the scan. All clients share it, because some live briefly. */

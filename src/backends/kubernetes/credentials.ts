@@ -2,7 +2,7 @@
 
 import type { RequestOptions } from 'node:https'
 import { BackendError } from '../../errors/errors.ts'
-import { configError } from './config-error.ts'
+import { configError } from './errors.ts'
 import { type KubeConfigLike, loadConfig } from './load-config.ts'
 import type { KubernetesTarget } from './url.ts'
 

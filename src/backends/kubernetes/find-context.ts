@@ -4,7 +4,7 @@ import { existsSync, readFileSync, statSync } from 'node:fs'
 import { isIPv6 } from 'node:net'
 import { delimiter, dirname, join, resolve } from 'node:path'
 import { MAX_FILE_BYTES } from '../../backend-kit/read-credential-file.ts'
-import { configError } from './config-error.ts'
+import { configError } from './errors.ts'
 
 const SERVICE_ACCOUNT = '/var/run/secrets/kubernetes.io/serviceaccount'
 /** The fields with a path, which is relative to the kubeconfig that has the entry. */

@@ -1,7 +1,7 @@
 /** The stored format: a Lease with an empty `spec`, and a document in its annotations. */
 
 import { createHash } from 'node:crypto'
-import type { ApiClient, ApiReply } from './api-client.ts'
+import type { ApiClient, ApiReply } from './connection.ts'
 
 export const LEASES = '/apis/coordination.k8s.io/v1/namespaces/{namespace}/leases'
 /** The label with `WriteRequest.deleteAt`, in epoch seconds. */

@@ -4,7 +4,7 @@ import { existsSync } from 'node:fs'
 import type { OutgoingHttpHeaders } from 'node:http'
 import { createSecureContext, type SecureContextOptions } from 'node:tls'
 import { type CredentialKind, readCredentialFile } from '../../backend-kit/read-credential-file.ts'
-import { configError } from './config-error.ts'
+import { configError } from './errors.ts'
 import { type Context, findContext, type KubeconfigParser, type User } from './find-context.ts'
 
 /** Tokens and certificates are rotated, but parsing them for each request would slow it down. */

@@ -3,8 +3,8 @@ import { setTimeout as sleep } from 'node:timers/promises'
 import type { Diagnostic } from '../../contract.ts'
 import { BackendError } from '../../errors/errors.ts'
 import { createWatch, type ReadResult, type Store, type WriteRequest } from '../../store/index.ts'
-import { ApiClient, WATCH_DURATION_MS } from './api-client.ts'
 import { cleanUpNextPage, startsCleanup } from './cleanup.ts'
+import { ApiClient, WATCH_DURATION_MS } from './connection.ts'
 import { Credentials } from './credentials.ts'
 import {
   DELETE_AT,

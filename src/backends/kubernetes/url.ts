@@ -1,6 +1,6 @@
 /** The target of `connect`: a `kubernetes:` URL, or a `KubeConfig`. */
 
-import { configError } from './config-error.ts'
+import { configError } from './errors.ts'
 import type { KubeConfigLike } from './load-config.ts'
 
 /** The name of a namespace is a DNS label (RFC 1123). */

@@ -1,5 +1,5 @@
 import { realRuntime } from '../../runtime/runtime.ts'
-import { type ConnectionPool, MAX_CONNECTIONS, type RunningStatement } from './pool.ts'
+import { type ConnectionPool, MAX_CONNECTIONS, type RunningStatement } from './connection.ts'
 
 const CHECK_INTERVAL_MS = 200
 /** Every account can see its own threads, without the privilege `PROCESS`. */

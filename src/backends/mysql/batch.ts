@@ -4,7 +4,7 @@ import type { ResultSetHeader, RowDataPacket } from 'mysql2/promise'
 import { BackendError } from '../../errors/errors.ts'
 import type { ReadResult, WriteRequest } from '../../store/store.ts'
 import { IDENTIFY_SERVER_SQL, isBatchingVersion } from './batch-support.ts'
-import type { ConnectionPool } from './pool.ts'
+import type { ConnectionPool } from './connection.ts'
 import {
   type AllowedServers,
   decodeWrittenMask,

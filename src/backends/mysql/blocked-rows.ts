@@ -3,7 +3,7 @@ import { getErrorCode } from '../../errors/error-info.ts'
 import { BackendError } from '../../errors/errors.ts'
 import { realRuntime } from '../../runtime/runtime.ts'
 import { ExpiringSet } from '../../util/expiring-set.ts'
-import { LOCK_WAIT_TIMEOUT_SECONDS } from './pool.ts'
+import { LOCK_WAIT_TIMEOUT_SECONDS } from './connection.ts'
 
 /** How long a row counts as blocked after a lock wait timeout, unless a statement on it succeeds. */
 const BLOCKED_TTL_MS = 30_000

@@ -24,6 +24,12 @@ import { MAX_CLOCK_SKEW_MS, type ReadResult, type WriteRequest } from '../../sto
 import { AbandonedThreads } from './abandoned-threads.ts'
 import { BatchExecutor } from './batch.ts'
 import { BlockedRows, isLockWaitTimeout } from './blocked-rows.ts'
+import {
+  ConnectionPool,
+  MAX_CONNECTIONS,
+  type SessionSetting,
+  type Statement,
+} from './connection.ts'
 import { diagnose } from './diagnose.ts'
 import {
   isServerError,
@@ -34,7 +40,6 @@ import {
 } from './errors.ts'
 import { assertGaleraIsSafe } from './galera.ts'
 import { NewServerDetector } from './new-server-detector.ts'
-import { ConnectionPool, MAX_CONNECTIONS, type SessionSetting, type Statement } from './pool.ts'
 import { READ_ONLY_MESSAGE, assertLocksAreReplicated } from './replication.ts'
 import {
   isReadOnly,

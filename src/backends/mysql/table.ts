@@ -2,7 +2,7 @@
 
 import { getErrorCode } from '../../errors/error-info.ts'
 import { BackendError } from '../../errors/errors.ts'
-import type { ConnectionPool } from './pool.ts'
+import type { ConnectionPool } from './connection.ts'
 import { DEFAULT_TABLE } from './url.ts'
 
 /** Runs a statement, and returns its rows. */

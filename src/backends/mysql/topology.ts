@@ -2,7 +2,7 @@
 
 import type { BackendError } from '../../errors/errors.ts'
 import { isUnshardedVersion } from './batch-support.ts'
-import type { SessionSetting } from './pool.ts'
+import type { SessionSetting } from './connection.ts'
 import type { Query } from './table.ts'
 
 /** It omits `GLOBAL`, because `wsrep_on` has only session scope in Percona XtraDB Cluster. */

@@ -9,7 +9,7 @@ import { tmpdir } from 'node:os'
 import { delimiter, dirname, join, resolve } from 'node:path'
 import { inspect, promisify } from 'node:util'
 import { afterAll, afterEach, beforeAll, beforeEach, describe, expect, test, vi } from 'vitest'
-import { ApiClient } from '../../../src/backends/kubernetes/api-client.ts'
+import { ApiClient } from '../../../src/backends/kubernetes/connection.ts'
 import { Credentials } from '../../../src/backends/kubernetes/credentials.ts'
 import { connect } from '../../../src/entry-points/kubernetes.ts'
 import { findServer } from '../../../tools/servers.mjs'
@@ -340,7 +340,7 @@ describe.skipIf(!KUBECTL || KubernetesServer.isMissing())('on an API server', ()
     // The accounts may not read Secrets, and the server's denial names the user and the namespace.
     const program = `
       import { spawnSync } from 'node:child_process'
-      import { ApiClient } from '${import.meta.resolve('../../../src/backends/kubernetes/api-client.ts')}'
+      import { ApiClient } from '${import.meta.resolve('../../../src/backends/kubernetes/connection.ts')}'
       import { Credentials } from '${import.meta.resolve('../../../src/backends/kubernetes/credentials.ts')}'
       const askHoldfast = () => new ApiClient(new Credentials({}))
         .call({ verb: 'list', path: '/api/v1/namespaces/{namespace}/secrets' })

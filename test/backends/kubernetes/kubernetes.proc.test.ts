@@ -13,8 +13,8 @@ import { join } from 'node:path'
 import { createInterface } from 'node:readline'
 import type * as Client from '@kubernetes/client-node'
 import { afterAll, beforeAll, describe, expect, test, type TestContext, vi } from 'vitest'
-import { ApiClient } from '../../../src/backends/kubernetes/api-client.ts'
 import { cleanUpNextPage, startsCleanup } from '../../../src/backends/kubernetes/cleanup.ts'
+import { ApiClient } from '../../../src/backends/kubernetes/connection.ts'
 import { Credentials } from '../../../src/backends/kubernetes/credentials.ts'
 import {
   DELETE_AT,

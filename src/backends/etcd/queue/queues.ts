@@ -14,6 +14,7 @@ import {
 import { BackendError } from '../../../errors/errors.ts'
 import { nextTick } from '../../../runtime/next-tick.ts'
 import { MAX_LABEL_LENGTH, escapeControlChars } from '../../../util/format.ts'
+import { TransactionBatcher } from '../grpc/batch.ts'
 import type { EtcdClient } from '../grpc/client.ts'
 import {
   type KeyRange,
@@ -22,7 +23,6 @@ import {
   SORT_ORDER,
   SORT_TARGET,
 } from '../grpc/rpc.ts'
-import { TransactionBatcher } from '../grpc/transaction-batcher.ts'
 import { toFencingToken } from '../key-space.ts'
 import { type Condition, isAbsent, isOwnedBy, isUnchanged, stillExists } from './conditions.ts'
 import type { KeyLayout } from './keys.ts'
