@@ -57,7 +57,7 @@ const PACKAGES: Readonly<Record<string, string>> = {
   'backends/postgres/load-driver': 'pg|postgres',
   'backends/redis/drivers/load-driver': 'ioredis|redis',
   'cli/supervisor/task': 'cross-spawn',
-  'backends/kubernetes/load-config': '@kubernetes/client-node',
+  'backends/kubernetes/load-driver': '@kubernetes/client-node',
   'jobs/cron': 'croner',
   'runtime/runtime': 'bun:ffi',
 }

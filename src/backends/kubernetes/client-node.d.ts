@@ -1,4 +1,4 @@
-/** Lets the build do without this optional peer. `load-config.ts` declares what it calls. */
+/** Lets the build do without this optional peer. `load-driver.ts` declares what it calls. */
 declare module '@kubernetes/client-node' {
   export const KubeConfig: new () => object
 }

@@ -3,7 +3,8 @@
 import type { RequestOptions } from 'node:https'
 import { BackendError } from '../../errors/errors.ts'
 import { configError } from './errors.ts'
-import { type KubeConfigLike, loadConfig } from './load-config.ts'
+import { loadConfig } from './load-config.ts'
+import type { KubeConfigLike } from './load-driver.ts'
 import type { KubernetesTarget } from './url.ts'
 
 /** Where the locks are, and the TLS settings and credentials for one request. */

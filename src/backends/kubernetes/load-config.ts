@@ -5,26 +5,11 @@ import type { OutgoingHttpHeaders } from 'node:http'
 import { createSecureContext, type SecureContextOptions } from 'node:tls'
 import { type CredentialKind, readCredentialFile } from '../../backend-kit/read-credential-file.ts'
 import { configError } from './errors.ts'
-import { type Context, findContext, type KubeconfigParser, type User } from './find-context.ts'
+import { type Context, findContext, type User } from './find-context.ts'
+import { type KubeConfigLike, loadKubernetesDriver } from './load-driver.ts'
 
 /** Tokens and certificates are rotated, but parsing them for each request would slow it down. */
 const FILE_CACHE_MS = 10_000
-
-/** A `KubeConfig` of `@kubernetes/client-node`. Its current context must not change afterwards. */
-export interface KubeConfigLike {
-  /** Returns the name of the current context. */
-  getCurrentContext(): string
-  /** Returns a context, whose namespace holds the locks. Without one, `default` does. */
-  getContextObject(name: string): { readonly namespace?: string | undefined } | null
-  /** Returns the address of the API server, and of a proxy to reach it through. */
-  getCurrentCluster(): { readonly server: string; readonly proxyUrl?: string | undefined } | null
-  /** Adds the TLS settings and the credentials to the options of a request. */
-  applyToHTTPSOptions(options: object): Promise<void>
-}
-
-interface Driver extends KubeconfigParser {
-  readonly KubeConfig: new () => KubeConfigLike & { loadFromString(text: string): void }
-}
 
 /**
  * Loads the configuration that kubectl would use. The package's own `loadFromDefault` lets the last
@@ -34,7 +19,7 @@ interface Driver extends KubeconfigParser {
  * @throws BackendError `INVALID_CONFIG`
  */
 export async function loadConfig(selected: string | undefined): Promise<KubeConfigLike> {
-  const driver = await loadDriver()
+  const driver = await loadKubernetesDriver()
   const context = findContext(driver, selected)
   const { cluster, user } = omitUnusedFields(context)
   const { 'certificate-authority': ca, ...otherClusterFields } = cluster
@@ -66,20 +51,6 @@ export async function loadConfig(selected: string | undefined): Promise<KubeConf
       if (files !== cached) checkKey(options, user)
       cached = files
     },
-  }
-}
-
-async function loadDriver(): Promise<Driver> {
-  const name = '@kubernetes/client-node'
-  // An `import()` directly inside `try` tells bundlers that the package is optional.
-  try {
-    return (await import('@kubernetes/client-node')) as unknown as Driver
-  } catch (cause) {
-    const reason = String(cause).split('\n')[0]
-    throw configError(
-      `${name} is missing or failed to load (${reason}). Run npm install ${name}`,
-      cause,
-    )
   }
 }
 

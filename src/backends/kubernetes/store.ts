@@ -1,11 +1,11 @@
 import { createInterface } from 'node:readline'
 import { setTimeout as sleep } from 'node:timers/promises'
-import type { Diagnostic } from '../../contract.ts'
 import { BackendError } from '../../errors/errors.ts'
 import { createWatch, type ReadResult, type Store, type WriteRequest } from '../../store/index.ts'
 import { cleanUpNextPage, startsCleanup } from './cleanup.ts'
 import { ApiClient, WATCH_DURATION_MS } from './connection.ts'
 import { Credentials } from './credentials.ts'
+import { diagnose } from './diagnose.ts'
 import {
   DELETE_AT,
   getDocumentName,
@@ -22,15 +22,6 @@ const MAX_CLOCK_SKEW_MS = 2000
 /** How long `close` waits for a cleanup, without which a short-lived process would never do one. */
 const CLEANUP_GRACE_MS = 2000
 const LIST_PAGE_SIZE = 250
-/** What happens without each verb that locks can do without. */
-const OPTIONAL_VERBS = {
-  watch: 'waiters poll',
-  list: 'locks cannot be listed, and unused Leases remain',
-  delete: 'unused Leases remain',
-}
-
-const UNVERIFIED_MESSAGE =
-  'the kubeconfig accepts any certificate, so an attacker in the network can pose as the server; replace insecure-skip-tls-verify with certificate-authority'
 
 /** Creates a store with one Lease for each document. It opens nothing until its first use. */
 export function createKubernetesStore(target: KubernetesTarget): Store {
@@ -102,20 +93,6 @@ export function createKubernetesStore(target: KubernetesTarget): Store {
     return isOk
   })
 
-  async function diagnose(): Promise<Diagnostic[]> {
-    const { server, namespace, options } = await credentials.get()
-    const message = `locks are stored under the namespace "${namespace}" of ${server}; clients in another namespace are not excluded`
-    const diagnostics: Diagnostic[] = [{ severity: 'ok', check: 'namespace', message }]
-    if (options.rejectUnauthorized === false)
-      diagnostics.push({ severity: 'warning', check: 'certificate', message: UNVERIFIED_MESSAGE })
-    for (const [verb, effect] of Object.entries(OPTIONAL_VERBS)) {
-      const message = `this account may not ${verb} Leases, so ${effect}; add the verb "${verb}" to its Role, without resourceNames`
-      if (await isDenied(api, namespace, verb))
-        diagnostics.push({ severity: 'warning', check: verb, message })
-    }
-    return diagnostics
-  }
-
   const store: Store = {
     kind: 'kubernetes',
     maxClockSkewMs: MAX_CLOCK_SKEW_MS,
@@ -123,7 +100,7 @@ export function createKubernetesStore(target: KubernetesTarget): Store {
     read,
     compareAndSet,
     list,
-    diagnose,
+    diagnose: () => diagnose(api, credentials),
     watch,
     reconnect: () => api.reconnect(`${LEASES}/${toLeaseName('diagnose:')}`),
     async close() {
@@ -143,13 +120,4 @@ function parseSummary(line: string): string | undefined {
     // The line is damaged, or comes from a proxy. Without a summary, the waiters poll.
     return undefined
   }
-}
-
-/** Asks the server whether a verb is denied on Leases. If even that is denied, assumes not. */
-async function isDenied(api: ApiClient, namespace: string, verb: string): Promise<boolean> {
-  const path = '/apis/authorization.k8s.io/v1/selfsubjectaccessreviews'
-  const resourceAttributes = { namespace, verb, group: 'coordination.k8s.io', resource: 'leases' }
-  const request = { path, body: { spec: { resourceAttributes } }, expected: ['Forbidden'] }
-  const { body } = await api.call<{ status: { allowed?: boolean } }>({ verb: 'create', ...request })
-  return body.status.allowed === false
 }

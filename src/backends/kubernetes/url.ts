@@ -1,7 +1,7 @@
 /** The target of `connect`: a `kubernetes:` URL, or a `KubeConfig`. */
 
 import { configError } from './errors.ts'
-import type { KubeConfigLike } from './load-config.ts'
+import type { KubeConfigLike } from './load-driver.ts'
 
 /** The name of a namespace is a DNS label (RFC 1123). */
 const URL_PATTERN = /^kubernetes:(?:\/\/([a-z\d](?:[a-z\d-]{0,61}[a-z\d])?)?\/?)?$/
