@@ -1,5 +1,6 @@
 /** The backend for compare-and-swap stores. Routes each command to its lock name's document. */
 
+import { CAS_CLAIM_TIMEOUT_MS } from '../backend-kit/cas-claim-timeout.ts'
 import { diagnoseLatency } from '../backend-kit/diagnostics.ts'
 import { closedError } from '../backend-kit/errors.ts'
 import { inspectMany } from '../backend-kit/inspect-many.ts'
@@ -18,7 +19,6 @@ import type {
 } from '../contract.ts'
 import { BackendError } from '../errors/errors.ts'
 import { realRuntime, type Runtime } from '../runtime/runtime.ts'
-import { CAS_CLAIM_TIMEOUT_MS } from './claim-timeout.ts'
 import { Poller } from './poller.ts'
 import type { PooledStore } from './pooled-store.ts'
 import { QueueDocument, type QueueDocumentOptions } from './queue-document.ts'

@@ -1,8 +1,8 @@
+import { CAS_CLAIM_TIMEOUT_MS } from '../backend-kit/cas-claim-timeout.ts'
 import { isTry } from '../command.ts'
 import type { Command } from '../contract.ts'
 import type { TableState } from '../queue/lock-table.ts'
 import type { Runtime } from '../runtime/runtime.ts'
-import { CAS_CLAIM_TIMEOUT_MS } from './claim-timeout.ts'
 import {
   checkReadResult,
   decodeQueue,

@@ -13,11 +13,11 @@
  * This affects only fairness, not safety.
  */
 
+import { CAS_CLAIM_TIMEOUT_MS } from '../backend-kit/cas-claim-timeout.ts'
 import type { Command } from '../contract.ts'
 import type { ClockReading } from '../queue/expiry.ts'
 import type { LockTable } from '../queue/lock-table.ts'
 import type { Runtime } from '../runtime/runtime.ts'
-import { CAS_CLAIM_TIMEOUT_MS } from './claim-timeout.ts'
 import {
   assertFieldTypes,
   checkReadResult,

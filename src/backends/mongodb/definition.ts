@@ -4,10 +4,10 @@ import {
   checkApplicationNamespace,
 } from '../../backend-kit/application-namespace.ts'
 import type { BackendDefinition } from '../../backend-kit/backend-definition.ts'
+import { CAS_CLAIM_TIMEOUT_MS } from '../../backend-kit/cas-claim-timeout.ts'
 import { LazyBackend } from '../../backend-kit/lazy-backend.ts'
 import { diagnoseCertificateCheck } from '../../backend-kit/url/parse-url.ts'
 import { BackendError } from '../../errors/errors.ts'
-import { CAS_CLAIM_TIMEOUT_MS } from '../../store/claim-timeout.ts'
 import { hasDefaultDatabase } from './driver-internals.ts'
 import type { MongoLike } from './index.ts'
 import { findCollectionName, normalizeMongoUrl } from './url.ts'

@@ -1,7 +1,7 @@
 import { type BackendDefinition, poolRequiredError } from '../../backend-kit/backend-definition.ts'
+import { CAS_CLAIM_TIMEOUT_MS } from '../../backend-kit/cas-claim-timeout.ts'
 import { LazyBackend } from '../../backend-kit/lazy-backend.ts'
 import { diagnoseCertificateCheck } from '../../backend-kit/url/parse-url.ts'
-import { CAS_CLAIM_TIMEOUT_MS } from '../../store/claim-timeout.ts'
 import { type MysqlPool, parseMysqlUrl } from './url.ts'
 
 const POLICY = { claimTimeoutMs: CAS_CLAIM_TIMEOUT_MS }
