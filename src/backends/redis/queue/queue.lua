@@ -596,7 +596,7 @@ local function hasMissedRollCall(request, rollCall)
 end
 
 -- Removes expired requests and the waiters that have missed a roll call, and promotes waiters.
--- Returns whether the queue must be saved. See `findSilentWaiters` in `lock-table.ts`.
+-- Returns whether the queue must be saved. See `findSilentWaiters` in `roll-call.ts`.
 local function sweepExpired(isTry)
   if requestCount == 0 or (now < minExpiry and now >= savedAt) then
     return false
