@@ -347,7 +347,7 @@ test.each([1, 250])(
 )
 
 describe('a CLI tool', () => {
-  async function startTool<Name extends string>(snippetId: string, name: Name, scope: object = {}) {
+  async function startTool<Name extends string>(snippetId: string, scope: object = {}) {
     const { home } = new Host('laptop')
     const directory = join(home, '.my-tool')
     mkdirSync(directory)
@@ -365,7 +365,7 @@ describe('a CLI tool', () => {
   }
 
   test('keeps every change of its settings, also an async one, but none that throws', async () => {
-    const { instances, directory } = await startTool('settings-file', 'changeSettings')
+    const { instances, directory } = await startTool<'changeSettings'>('settings-file')
     const outcomes = await callConcurrently(instances, ({ changeSettings }, index) =>
       changeSettings((settings: Record<number, boolean>) => {
         if (index >= 250) return nextTurn().then(() => (settings[index] = true))
@@ -383,7 +383,7 @@ describe('a CLI tool', () => {
     const refresh = vi
       .fn<() => Promise<object>>(async () => ({ access: 'new' }))
       .mockImplementationOnce(fail)
-    const { instances, directory } = await startTool('token-refresh-cli', 'newToken', { refresh })
+    const { instances, directory } = await startTool<'newToken'>('token-refresh-cli', { refresh })
     writeFileSync(join(directory, 'token.json'), '{ "access": "old" }')
     const outcomes = await callConcurrently(instances, async ({ newToken }) =>
       JSON.stringify(await newToken({ access: 'old' })),
