@@ -14,6 +14,7 @@ export default {
     '.': {
       entry: [
         'src/{index,entry-points/{redis,etcd,postgres,mysql,mongodb,file,store,kubernetes},fencing/index,testing/index,backends/*/index,telemetry/{otel,prometheus}}.ts',
+        'src/ui/page/app.tsx',
         'bin/*.cjs',
         'bench/*.ts',
         'bench/faults/worker.ts',
