@@ -2,7 +2,7 @@
 
 import { getErrorCode } from '../errors/error-info.ts'
 import { BackendError } from '../errors/errors.ts'
-import { escapeControlChars } from '../util/format.ts'
+import { escapeControlChars } from '../util/escape.ts'
 
 /** A system's bundle of all public CAs has about 200 kB. */
 export const MAX_FILE_BYTES: number = 16 * 1024 * 1024

@@ -1,7 +1,7 @@
 /** The entry point of the CLI. Dispatches to the command that the first argument names. */
 
 import { readFileSync } from 'node:fs'
-import { didYouMean } from '../util/format.ts'
+import { didYouMean } from '../util/describe-value.ts'
 import { parseOptions } from './args.ts'
 import { COMMANDS, TOP_LEVEL_OPTIONS } from './commands/index.ts'
 import { type ExitStatus, usageError } from './exit.ts'

@@ -4,7 +4,7 @@
  */
 
 import { isatty } from 'node:tty'
-import { escapeControlChars, escapeMessage, toPrintableJson } from '../util/format.ts'
+import { escapeControlChars, escapeMessage, toPrintableJson } from '../util/escape.ts'
 import { EXIT_CODE, ExitError } from './exit.ts'
 import { LogWriter } from './log-writer.ts'
 import { print } from './terminal.ts'

@@ -2,7 +2,7 @@
 
 import { isOutcomeUnknown } from '../admin/unknown-outcome.ts'
 import { formatError, getStackFrames } from '../errors/format-error.ts'
-import { redactTokens } from '../util/format.ts'
+import { redactTokens } from '../util/escape.ts'
 import { type CliCommand, getArgsBeforeSeparator, parseOptions } from './args.ts'
 import { EXIT_CODE, ExitError, type ExitStatus, exitWith, getExitCode, usageError } from './exit.ts'
 import { formatCommandHelp, formatSynopsis } from './help.ts'

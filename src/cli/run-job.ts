@@ -6,7 +6,7 @@ import { createCalendar, resolveSchedule, type ScheduleOptions } from '../jobs/c
 import type { JobWarner } from '../jobs/reporter.ts'
 import type { JobSkip } from '../jobs/types.ts'
 import { getDependencies } from '../locks.ts'
-import { redactTokens } from '../util/format.ts'
+import { redactTokens } from '../util/escape.ts'
 import { EXIT_CODE, ExitError, type ExitStatus, getExitCode, usageError } from './exit.ts'
 import { describeOverdueRun, describeSkip } from './format-job.ts'
 import { logDebug, logInfo, logUnlessUnattended } from './output.ts'

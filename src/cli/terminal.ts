@@ -1,7 +1,7 @@
 /** Terminal text: synchronous output, redaction, display width and column layout. */
 
 import { writeSync } from 'node:fs'
-import { escapeControlChars, redactTokens } from '../util/format.ts'
+import { escapeControlChars, redactTokens } from '../util/escape.ts'
 
 const MAX_QUOTED_ARGUMENT_LENGTH = 256
 

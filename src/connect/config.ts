@@ -13,7 +13,7 @@ import { Locks } from '../locks.ts'
 import { Log, type Logger } from '../log/log.ts'
 import { backgroundContext, callApplication, runInBackground } from '../runtime/async-context.ts'
 import { realRuntime, type Runtime } from '../runtime/runtime.ts'
-import { describeValue } from '../util/format.ts'
+import { describeValue } from '../util/describe-value.ts'
 import type { Duration } from '../validation/duration.ts'
 import {
   checkOptionNames,

@@ -8,7 +8,7 @@ import { LazyBackend } from '../backend-kit/lazy-backend.ts'
 import { MAX_URL_LENGTH, normalizeUrl } from '../backend-kit/url/parse-url.ts'
 import type { Backend } from '../contract.ts'
 import { BackendError } from '../errors/errors.ts'
-import { describeValue } from '../util/format.ts'
+import { describeValue } from '../util/describe-value.ts'
 
 export interface MissingUrl {
   /** The blank value that stands in place of the URL. */

@@ -17,7 +17,7 @@ import { type Backend, REQUEST_TIMEOUT_MS } from '../contract.ts'
 import { ArgumentTypeError, BackendError } from '../errors/errors.ts'
 import { getDependencies, type Locks } from '../locks.ts'
 import { isWorkerd } from '../runtime/is-workerd.ts'
-import { describeValue } from '../util/format.ts'
+import { describeValue } from '../util/describe-value.ts'
 import { checkArguments } from '../validation/check-arguments.ts'
 import { isObject } from '../validation/validate.ts'
 import {

@@ -3,7 +3,7 @@
 import type { ServerKind } from '../backend-kit/backend-definition.ts'
 import { UPSTASH_ADVICE } from '../backend-kit/unsupported-clients.ts'
 import { suggestUrl } from '../backend-kit/url/suggest-url.ts'
-import { didYouMean } from '../util/format.ts'
+import { didYouMean } from '../util/describe-value.ts'
 
 /** The name of each server, and what its usual port or socket looks like. */
 const SERVERS: Readonly<Record<ServerKind, { title: string; address: RegExp }>> = {

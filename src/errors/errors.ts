@@ -6,7 +6,8 @@
  * holdfast, and users see them as their base class.
  */
 
-import { escapeMessage, formatDuration } from '../util/format.ts'
+import { escapeMessage } from '../util/escape.ts'
+import { formatDuration } from '../util/format.ts'
 import { toJsonRecord } from '../util/json.ts'
 import { brandErrors } from './brand-errors.ts'
 

@@ -1,4 +1,4 @@
-import { escapeControlChars, redactTokens } from '../util/format.ts'
+import { escapeControlChars, redactTokens } from '../util/escape.ts'
 import { getErrorCode, getErrorMessage } from './error-info.ts'
 import { BackendError, HoldfastError } from './errors.ts'
 

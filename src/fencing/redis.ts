@@ -17,7 +17,7 @@ import {
   StaleFencingTokenError,
   UnavailableError,
 } from '../errors/errors.ts'
-import { describeValue } from '../util/format.ts'
+import { describeValue } from '../util/describe-value.ts'
 import type { Duration } from '../validation/duration.ts'
 import { warnIfInSeconds } from '../validation/unit-warning.ts'
 import {

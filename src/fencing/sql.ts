@@ -21,7 +21,7 @@ import {
 } from '../backends/postgres/namespace.ts'
 import type { MultiLease } from '../core/lease/lease.ts'
 import { ArgumentTypeError, BackendError, StaleFencingTokenError } from '../errors/errors.ts'
-import { describeValue } from '../util/format.ts'
+import { describeValue } from '../util/describe-value.ts'
 import { checkFunction, checkOneOf, checkOptionNames } from '../validation/validate.ts'
 import {
   formatIdleTimeoutColumn,

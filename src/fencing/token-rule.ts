@@ -17,7 +17,7 @@ import type { MultiLease } from '../core/lease/lease.ts'
 import type { Mode } from '../core/request/lock-types.ts'
 import { ArgumentRangeError, ArgumentTypeError } from '../errors/errors.ts'
 import { compareByName } from '../util/compare-by-name.ts'
-import { describeValue } from '../util/format.ts'
+import { describeValue } from '../util/describe-value.ts'
 import { checkName, checkPrefix, checkType, isObject } from '../validation/validate.ts'
 
 /**

@@ -1,7 +1,7 @@
 /** Validates the time zone of a schedule. */
 
 import { ArgumentRangeError } from '../errors/errors.ts'
-import { describeValue } from '../util/format.ts'
+import { describeValue } from '../util/describe-value.ts'
 import { checkLength, checkType } from '../validation/validate.ts'
 
 const EXPECTED_ZONE = "an IANA time zone, such as 'Europe/Berlin'"

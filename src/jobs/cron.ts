@@ -3,7 +3,7 @@
 import { Cron } from 'croner'
 import { getErrorMessage } from '../errors/error-info.ts'
 import { ArgumentRangeError, ArgumentTypeError } from '../errors/errors.ts'
-import { describeValue } from '../util/format.ts'
+import { describeValue } from '../util/describe-value.ts'
 import { DAY_MS } from '../util/time-units.ts'
 import type { Duration } from '../validation/duration.ts'
 import { checkLength, checkType, parseFiniteDuration } from '../validation/validate.ts'

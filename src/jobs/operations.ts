@@ -4,7 +4,7 @@ import { listQueues } from '../core/inspect.ts'
 import { ArgumentRangeError, ArgumentTypeError, HoldfastError } from '../errors/errors.ts'
 import { registerTasks } from '../primitives/background-task.ts'
 import type { LockClientDependencies } from '../primitives/lockable.ts'
-import { describeValue, didYouMean } from '../util/format.ts'
+import { describeValue, didYouMean } from '../util/describe-value.ts'
 import { DAY_MS } from '../util/time-units.ts'
 import {
   checkFullName,

@@ -2,7 +2,8 @@
 
 import { getErrorCode } from '../errors/error-info.ts'
 import { HoldfastError } from '../errors/errors.ts'
-import { escapeControlChars, escapeMessage, formatDuration } from '../util/format.ts'
+import { escapeControlChars, escapeMessage } from '../util/escape.ts'
+import { formatDuration } from '../util/format.ts'
 import { WarningLimiter } from './warning-limiter.ts'
 
 /**

@@ -3,7 +3,7 @@
 import type { Backend } from '../contract.ts'
 import { ArgumentRangeError, ArgumentTypeError } from '../errors/errors.ts'
 import { realRuntime, type Runtime } from '../runtime/runtime.ts'
-import { describeValue } from '../util/format.ts'
+import { describeValue } from '../util/describe-value.ts'
 import { DAY_MS } from '../util/time-units.ts'
 import { CasBackend } from './backend.ts'
 import type { Store } from './store.ts'

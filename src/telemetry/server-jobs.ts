@@ -8,7 +8,7 @@ import { ArgumentTypeError } from '../errors/errors.ts'
 import type { Locks } from '../locks.ts'
 import { Log } from '../log/log.ts'
 import { realRuntime } from '../runtime/runtime.ts'
-import { describeValue } from '../util/format.ts'
+import { describeValue } from '../util/describe-value.ts'
 
 /** Just under a minute, so that jitter does not make a collection every minute skip a reading. */
 const READ_INTERVAL_MS = 55_000

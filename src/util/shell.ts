@@ -3,7 +3,7 @@
  * may paste the command into sh, bash, zsh, fish, PowerShell or cmd.exe.
  */
 
-import { escapeControlChars } from './format.ts'
+import { escapeControlChars } from './escape.ts'
 
 /** A word that every shell passes on as it is. PowerShell splits one at a comma. */
 const PLAIN_PATTERN = /^[\w./][\w./:@+=-]*$/

@@ -1,7 +1,7 @@
 /** Detects swapped and surplus arguments of public methods, which JavaScript does not report. */
 
 import { ArgumentTypeError } from '../errors/errors.ts'
-import { describeValue } from '../util/format.ts'
+import { describeValue } from '../util/describe-value.ts'
 import { checkOptionsObject } from './validate.ts'
 
 /** What a parameter takes. `'any'` leaves the check of the argument to the method. */

@@ -1,7 +1,7 @@
 /** Parses durations: a number of milliseconds, or a string with a unit. */
 
 import { ArgumentRangeError, ArgumentTypeError } from '../errors/errors.ts'
-import { describeValue } from '../util/format.ts'
+import { describeValue } from '../util/describe-value.ts'
 
 const UNIT_MS = { ms: 1, s: 1000, m: 60_000, h: 3_600_000, d: 86_400_000 } as const
 /** Enough for every digit of a computed number, and too little for one that overflows. */

@@ -1,7 +1,8 @@
 /** Validates the arguments of public entry points. */
 
 import { ArgumentRangeError, ArgumentTypeError } from '../errors/errors.ts'
-import { MAX_LABEL_LENGTH, describeValue, didYouMean } from '../util/format.ts'
+import { describeValue, didYouMean } from '../util/describe-value.ts'
+import { MAX_LABEL_LENGTH } from '../util/format.ts'
 import { DAY_MS } from '../util/time-units.ts'
 import { type Duration, parseDuration } from './duration.ts'
 

@@ -6,8 +6,7 @@ import { RECIPE_PAGES, pages, readCodeBlocks, readPage } from '../../tools/docs/
 /** Imports and empty lines count too. */
 const MAX_OPENING_LINES = 10
 
-/** A block of `text` is no code. */
-const CODE_BLOCK = /^```((?!text)\w.*)\n([^]*?)\n```$/m
+const CODE_BLOCK = /^```(\w.*)\n([^]*?)\n```$/m
 
 /** A recipe is one whole program to copy, and a shortened version of it would be unsafe. */
 const guides = pages

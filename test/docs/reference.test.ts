@@ -245,8 +245,7 @@ describe('the documents', () => {
     // counts them. test/telemetry/alerts.proc.test.ts runs the block in YAML.
     const singleHostBlocks = pages.flatMap(readCodeBlocks).filter(({ isMultiHost }) => !isMultiHost)
     const tested = ['go', 'js', 'mysql', 'pgsql', 'prisma', 'redis', 'sh', 'sql', 'ts', 'yaml']
-    const untested = singleHostBlocks.filter(({ language }) => !tested.includes(language))
-    expect(untested.filter(({ language }) => language !== 'text')).toEqual([])
+    expect(singleHostBlocks.filter(({ language }) => !tested.includes(language))).toEqual([])
   })
 
   test('have only Go code that is part of the program which the etcd tests run', () => {

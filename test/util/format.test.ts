@@ -1,5 +1,6 @@
 import { expect, test } from 'vitest'
-import { describeValue, didYouMean, escapeControlChars } from '../../src/util/format.ts'
+import { describeValue, didYouMean } from '../../src/util/describe-value.ts'
+import { escapeControlChars } from '../../src/util/escape.ts'
 
 /** Quadratic work on this text would take hours, so the test would time out. */
 const HUGE = ':'.repeat(10_000_000)

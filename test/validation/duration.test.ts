@@ -1,6 +1,6 @@
 import * as fc from 'fast-check'
 import { expect, test } from 'vitest'
-import { describeValue as shown } from '../../src/util/format.ts'
+import { describeValue as shown } from '../../src/util/describe-value.ts'
 import { parseDuration } from '../../src/validation/duration.ts'
 import { RUN_MULTIPLIER } from '../harness/helpers/settings.ts'
 

@@ -1,6 +1,6 @@
 /** Reads the URL parameter that names a database backend's schema, table or collection. */
 
-import { didYouMean } from '../../util/format.ts'
+import { didYouMean } from '../../util/describe-value.ts'
 import { getOnlyValue, type QueryParameter } from './parse-url.ts'
 import type { UrlErrorFactory } from './url-error.ts'
 

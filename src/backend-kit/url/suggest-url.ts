@@ -3,7 +3,7 @@
  * are missing or cannot be shown, become placeholders in capitals.
  */
 
-import { escapeControlChars } from '../../util/format.ts'
+import { escapeControlChars } from '../../util/escape.ts'
 import { SCHEMES_BY_KIND, type ServerKind } from '../backend-definition.ts'
 import { isPlainText, isPublicParameter } from './format-url.ts'
 import {

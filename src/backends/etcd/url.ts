@@ -20,7 +20,7 @@ import {
 } from '../../backend-kit/url/parse-url.ts'
 import { suggestUrl } from '../../backend-kit/url/suggest-url.ts'
 import { createUrlErrorFactory, type UrlErrorFactory } from '../../backend-kit/url/url-error.ts'
-import { escapeControlChars } from '../../util/format.ts'
+import { escapeControlChars } from '../../util/escape.ts'
 import type { ClientOptions } from './grpc/client.ts'
 import type { TlsOptions } from './grpc/connection.ts'
 import { type KeyPrefixes, resolveKeySpace } from './key-space.ts'

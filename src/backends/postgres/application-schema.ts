@@ -1,7 +1,7 @@
 /** Finds the schemas that the application's URL or client names, without loading the backend. */
 
 import type { ApplicationNamespace } from '../../backend-kit/application-namespace.ts'
-import { describeValue } from '../../util/format.ts'
+import { describeValue } from '../../util/describe-value.ts'
 import type { PostgresLike } from './client.ts'
 import type { PgInternals } from './connection.ts'
 import type { PostgresJsInternals } from './postgres-js.ts'

@@ -6,7 +6,7 @@ import type { BackendDefinition, BackendSettings } from '../../backend-kit/backe
 import { LazyBackend } from '../../backend-kit/lazy-backend.ts'
 import { diagnoseCertificateCheck } from '../../backend-kit/url/parse-url.ts'
 import { ArgumentRangeError, ArgumentTypeError } from '../../errors/errors.ts'
-import { describeValue } from '../../util/format.ts'
+import { describeValue } from '../../util/describe-value.ts'
 import type { RedisOptions } from './backend.ts'
 import { readKeyOptions } from './drivers/key-options.ts'
 import type { RedisLike } from './index.ts'

@@ -16,12 +16,8 @@ import { findJobRun } from '../../jobs/status.ts'
 import type { JobStatus } from '../../jobs/types.ts'
 import type { Locks } from '../../locks.ts'
 import { compareByName } from '../../util/compare-by-name.ts'
-import {
-  escapeControlChars,
-  formatElapsed,
-  formatLimits,
-  formatPermits,
-} from '../../util/format.ts'
+import { escapeControlChars } from '../../util/escape.ts'
+import { formatElapsed, formatLimits, formatPermits } from '../../util/format.ts'
 import { type CliCommand, COMMON_OPTIONS, defineCommand } from '../args.ts'
 import { assessSelectedLocks } from '../assess-selected-locks.ts'
 import { describeOverdueRun, formatJobTable, toJobJson } from '../format-job.ts'

@@ -6,7 +6,8 @@
 import type { Log } from '../../log/log.ts'
 import { WarningLimiter } from '../../log/warning-limiter.ts'
 import type { Clocks } from '../../runtime/runtime.ts'
-import { formatElapsed, escapeControlChars } from '../../util/format.ts'
+import { escapeControlChars } from '../../util/escape.ts'
+import { formatElapsed } from '../../util/format.ts'
 import type { ResolvedOptions } from '../request/options.ts'
 
 /** The function of a `run`. */

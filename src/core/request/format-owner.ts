@@ -1,7 +1,8 @@
 /** Describes the owner of a request, and the state of its lease, in messages for people. */
 
 import type { BackendPolicy } from '../../contract.ts'
-import { formatElapsed, MAX_LABEL_LENGTH, stripControlChars } from '../../util/format.ts'
+import { stripControlChars } from '../../util/escape.ts'
+import { formatElapsed, MAX_LABEL_LENGTH } from '../../util/format.ts'
 import {
   getSinceRenewalMsIfOverdue,
   type HolderRenewalInfo,

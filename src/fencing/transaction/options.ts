@@ -1,6 +1,6 @@
 import { ArgumentTypeError } from '../../errors/errors.ts'
 import { MAX_TIMER_MS } from '../../runtime/runtime.ts'
-import { describeValue } from '../../util/format.ts'
+import { describeValue } from '../../util/describe-value.ts'
 import type { Duration } from '../../validation/duration.ts'
 import { checkOptionNames, parsePositiveDuration } from '../../validation/validate.ts'
 

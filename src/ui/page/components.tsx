@@ -2,7 +2,8 @@
 
 import type { ComponentChildren, HTMLAttributes, JSX } from 'preact'
 import { type Status, STATUSES } from '../../admin/statuses.ts'
-import { escapeControlChars, formatCount, formatElapsed } from '../../util/format.ts'
+import { escapeControlChars } from '../../util/escape.ts'
+import { formatCount, formatElapsed } from '../../util/format.ts'
 import type { JobRow, PageQuery, RowName, ShellCommand, WaiterCount } from '../api-types.ts'
 import { getAgeMs } from './poller.ts'
 import { buildQueryString, navigate, page, showFeedback } from './state.ts'

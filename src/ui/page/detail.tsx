@@ -2,7 +2,8 @@
 
 import type { JSX } from 'preact'
 import { FORCE_RELEASE_RISK, RELEASE_STEPS, STATUSES } from '../../admin/statuses.ts'
-import { escapeControlChars, formatElapsed } from '../../util/format.ts'
+import { escapeControlChars } from '../../util/escape.ts'
+import { formatElapsed } from '../../util/format.ts'
 import type { DashboardSnapshot, LockRow } from '../api-types.ts'
 import {
   type HolderProps,

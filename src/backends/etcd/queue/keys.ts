@@ -6,7 +6,7 @@
 
 import { type LockRequest, MAX_CAPACITY } from '../../../contract.ts'
 import { BackendError } from '../../../errors/errors.ts'
-import { escapeControlChars } from '../../../util/format.ts'
+import { escapeControlChars } from '../../../util/escape.ts'
 import type { KeyRange } from '../grpc/rpc.ts'
 import { type KeyPrefixes, type KeySpace, resolveKeySpace } from '../key-space.ts'
 

@@ -13,7 +13,8 @@ import {
 } from '../../../contract.ts'
 import { BackendError } from '../../../errors/errors.ts'
 import { nextTick } from '../../../runtime/next-tick.ts'
-import { MAX_LABEL_LENGTH, escapeControlChars } from '../../../util/format.ts'
+import { escapeControlChars } from '../../../util/escape.ts'
+import { MAX_LABEL_LENGTH } from '../../../util/format.ts'
 import { TransactionBatcher } from '../grpc/batch.ts'
 import type { EtcdClient } from '../grpc/client.ts'
 import {

@@ -1,7 +1,7 @@
 /** Transactions of Kysely on a pool of `pg` or `mysql2`. */
 
 import { ArgumentTypeError } from '../../../errors/errors.ts'
-import { describeValue } from '../../../util/format.ts'
+import { describeValue } from '../../../util/describe-value.ts'
 import type { SqlRows } from '../../sql.ts'
 import type { ServerDialect } from '../dialects.ts'
 import type { StatementGate } from '../statement-gate.ts'
