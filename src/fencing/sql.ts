@@ -18,7 +18,7 @@ import {
   SCHEMA_NAME_RULE,
   formatCreateSchema,
   getPostgresNamespace,
-} from '../backends/postgres/namespace.ts'
+} from '../backend-kit/postgres-namespace.ts'
 import type { MultiLease } from '../core/lease/lease.ts'
 import { ArgumentTypeError, BackendError, StaleFencingTokenError } from '../errors/errors.ts'
 import { describeValue } from '../util/describe-value.ts'

@@ -131,6 +131,13 @@ test('a bundle of holdfast/store has no backend for a server or for files, and n
   expect(Buffer.byteLength(result.code) / 1000).toBeLessThan(312)
 })
 
+test('a bundle of holdfast/fencing has no backend for an SQL database', async () => {
+  const { files } = await bundle(projectDirectory, `export * from 'holdfast/fencing'`)
+  const code = files.map((file) => readFileSync(file, 'utf8')).join('')
+  expect(code).toMatch(/^\/\/ src\/fencing\/sql\.ts/m)
+  expect(code.match(/^\/\/ src\/backends\/(?:postgres|mysql)\/.*/gm)).toBeNull()
+})
+
 test('holdfast/kubernetes loads its client at the first use, and says how to install it', () => {
   const program = `const locks = require('holdfast/kubernetes').connect('kubernetes://')
     locks.acquire('a').catch(({ code, message }) => console.log(code, message))`

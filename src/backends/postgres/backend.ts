@@ -8,6 +8,7 @@ import { ConnectionManager } from '../../backend-kit/connection/connection-manag
 import { errorDiagnostic } from '../../backend-kit/diagnostics.ts'
 import { closedError } from '../../backend-kit/errors.ts'
 import { inspectMany } from '../../backend-kit/inspect-many.ts'
+import { DEFAULT_SCHEMA, getPostgresNamespace } from '../../backend-kit/postgres-namespace.ts'
 import { decodeCommandReply, capRetryAfterForPolling } from '../../backend-kit/reply-decoder.ts'
 import { toPages } from '../../backend-kit/to-pages.ts'
 import type {
@@ -39,7 +40,6 @@ import {
 } from './errors.ts'
 import { buildInstallStatement, installIfMissing } from './install.ts'
 import { lowerIsolationLevel } from './isolation.ts'
-import { DEFAULT_SCHEMA, getPostgresNamespace } from './namespace.ts'
 import { Notifications } from './notifications.ts'
 import { FOR_UPDATE_CLAUSE, NO_LOAD_BALANCE_COMMENT, assertWritable } from './primary.ts'
 import { PromotionDetector } from './promotion-detector.ts'

@@ -4,13 +4,13 @@
  * exhaust a pool, and many commands share one disk flush.
  */
 
+import { getPostgresNamespace } from '../../backend-kit/postgres-namespace.ts'
 import { toMicros } from '../../backend-kit/reply-decoder.ts'
 import { getQueueName, throwUnknownCommand } from '../../command.ts'
 import type { Command, Op } from '../../contract.ts'
 import type { Clocks } from '../../runtime/runtime.ts'
 import type { Connection } from './client.ts'
 import { isServerError, isRetryableRollback, toPostgresBackendError } from './errors.ts'
-import { getPostgresNamespace } from './namespace.ts'
 
 /**
  * The limits of one call. Excess commands go into the next call. The limit per name keeps a renewal

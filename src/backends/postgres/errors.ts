@@ -2,11 +2,11 @@
 
 import { type ErrorRule, toBackendError } from '../../backend-kit/error-mapping.ts'
 import { ConnectionError } from '../../backend-kit/errors.ts'
+import { DEFAULT_SCHEMA } from '../../backend-kit/postgres-namespace.ts'
 import { getErrorCode, getErrorMessage } from '../../errors/error-info.ts'
 import { BackendError } from '../../errors/errors.ts'
 import { formatEntryFunctions } from './install.ts'
 import { ISOLATION_ADVICE } from './isolation.ts'
-import { DEFAULT_SCHEMA } from './namespace.ts'
 import type { PasswordLookup } from './pgpass.ts'
 import { isReadOnlyError } from './primary.ts'
 

@@ -12,11 +12,11 @@
 import { createHash } from 'node:crypto'
 import type { ConnectionManager } from '../../backend-kit/connection/connection-manager.ts'
 import { Listeners } from '../../backend-kit/listeners.ts'
+import { DEFAULT_SCHEMA } from '../../backend-kit/postgres-namespace.ts'
 import { Watchers } from '../../backend-kit/watchers.ts'
 import type { BackendEvent, RequestRef } from '../../contract.ts'
 import type { Runtime, Timer } from '../../runtime/runtime.ts'
 import type { Connection } from './client.ts'
-import { DEFAULT_SCHEMA } from './namespace.ts'
 
 /**
  * The timeout of the test NOTIFY that the client sends to itself. If it does not arrive in time,

@@ -11,11 +11,11 @@
  * the server that has executed the commands, even if a pooler has switched servers.
  */
 
+import { getPostgresNamespace } from '../../backend-kit/postgres-namespace.ts'
 import type { NewServerEvent } from '../../contract.ts'
 import { BackendError } from '../../errors/errors.ts'
 import type { Connection, ResultRow } from './client.ts'
 import { isFunctionRefused, toPostgresBackendError } from './errors.ts'
-import { getPostgresNamespace } from './namespace.ts'
 
 /** The functions that reveal a promotion, for a GRANT. By default, every role may execute them. */
 export const TIMELINE_FUNCTIONS =

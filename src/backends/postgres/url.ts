@@ -6,6 +6,7 @@
  */
 
 import { resolve } from 'node:path'
+import { SCHEMA_NAME_RULE } from '../../backend-kit/postgres-namespace.ts'
 import { getNamespaceParameter } from '../../backend-kit/url/namespace-parameter.ts'
 import {
   type Address,
@@ -20,7 +21,6 @@ import {
   type UrlErrorFactory,
 } from '../../backend-kit/url/url-error.ts'
 import { IS_WINDOWS } from '../../runtime/platform.ts'
-import { SCHEMA_NAME_RULE } from './namespace.ts'
 import { parseTlsSettings, type TlsSettings } from './tls-settings.ts'
 import { getVariableName, readVariable } from './variables.ts'
 
