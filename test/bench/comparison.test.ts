@@ -12,17 +12,32 @@ const recovery = JSON.parse(readPage('bench/results/recovery.json')) as Row[]
 /** The recovery benchmark reports gaps below this even without an event. */
 const RESOLUTION_MS = 500
 
-/** The rows of the table, with each lock's name in the two benchmarks. */
+/** The rows of the table, with each lock's name there and in the two benchmarks. */
 const LOCKS = [
-  { server: 'redis', inContention: 'redis:', inRecovery: 'holdfast' },
-  { server: 'redis', inContention: 'redis-semaphore', inRecovery: 'redis-semaphore' },
-  { server: 'redis', inContention: 'redlock 5', inRecovery: 'redlock' },
-  { server: 'redis', inContention: 'syncguard', inRecovery: 'syncguard' },
-  { server: 'etcd', inContention: 'etcd:', inRecovery: 'holdfast' },
-  { server: 'etcd', inContention: 'etcd3', inRecovery: 'etcd3' },
-  { server: 'postgres', inContention: 'postgres:', inRecovery: 'holdfast' },
-  { server: 'postgres', inContention: '`pg_advisory_lock`' },
-  { server: 'postgres', inContention: 'syncguard' },
+  { label: /holdfast.*Redis/, server: 'redis', inContention: 'redis:', inRecovery: 'holdfast' },
+  {
+    label: /redis-semaphore/,
+    server: 'redis',
+    inContention: 'redis-semaphore',
+    inRecovery: 'redis-semaphore',
+  },
+  { label: /redlock/, server: 'redis', inContention: 'redlock 5', inRecovery: 'redlock' },
+  {
+    label: /syncguard.*Redis/,
+    server: 'redis',
+    inContention: 'syncguard',
+    inRecovery: 'syncguard',
+  },
+  { label: /holdfast.*etcd/, server: 'etcd', inContention: 'etcd:', inRecovery: 'holdfast' },
+  { label: /etcd3/, server: 'etcd', inContention: 'etcd3', inRecovery: 'etcd3' },
+  {
+    label: /holdfast.*Postgres/,
+    server: 'postgres',
+    inContention: 'postgres:',
+    inRecovery: 'holdfast',
+  },
+  { label: /advisory/, server: 'postgres', inContention: '`pg_advisory_lock`' },
+  { label: /syncguard.*Postgres/, server: 'postgres', inContention: 'syncguard' },
 ]
 
 function formatSpeed(server: string, lock: string): string[] {
@@ -43,17 +58,21 @@ function formatStall(server: string, event: string, lock: string | undefined): s
 test.each(['docs/comparison.md', 'docs/zh/comparison.md'])(
   '%s has the published figures',
   (page) => {
-    const lines = readPage(page)
+    const rows = readPage(page)
       .replaceAll('&nbsp;', ' ')
       .replaceAll('| 无 |', '| none |')
       .split('\n')
-    const rows = lines.filter((line) => /^\|.* ms \|/.test(line))
-    expect(rows.map((row) => row.slice(2, -2).split(' | ').slice(1))).toEqual(
-      LOCKS.map(({ server, inContention, inRecovery }) => [
-        ...formatSpeed(server, inContention),
-        formatStall(server, 'waiter-killed', inRecovery),
-        formatStall(server, 'drop', inRecovery),
-      ]),
-    )
+      .filter((line) => /^\|.* ms \|/.test(line))
+      .map((row) => row.slice(2, -2).split(' | '))
+    for (const { label, server, inContention, inRecovery } of LOCKS)
+      expect(rows.filter(([name]) => label.test(name!))).toEqual([
+        [
+          expect.any(String),
+          ...formatSpeed(server, inContention),
+          formatStall(server, 'waiter-killed', inRecovery),
+          formatStall(server, 'drop', inRecovery),
+        ],
+      ])
+    expect(rows.filter(([name]) => !LOCKS.some(({ label }) => label.test(name!)))).toEqual([])
   },
 )

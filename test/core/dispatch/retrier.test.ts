@@ -1,4 +1,7 @@
-/** How long calls outlast an outage. `backends/restart.proc.test.ts` has each method on real servers. */
+/**
+ * How long calls outlast an outage. `backends/all/restart.proc.test.ts` has each method on real
+ * servers.
+ */
 
 import { expect, test } from 'vitest'
 import type { Backend, Command } from '../../../src/contract.ts'

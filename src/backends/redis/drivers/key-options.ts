@@ -8,7 +8,7 @@ interface PrefixOption {
 }
 
 /** The members of the clients of both drivers. See `IoRedisInternals` and `NodeRedisInternals`. */
-interface Client {
+interface DriverClient {
   readonly options?: Options
   readonly _options?: Options
   readonly startupNodes?: readonly unknown[]
@@ -28,10 +28,10 @@ interface Options extends PrefixOption {
 type KeyOptions = Pick<ClientSettings, 'urls' | 'clientKeyPrefix'>
 
 export function readKeyOptions(client: object): KeyOptions {
-  return 'defineCommand' in client ? readIoRedis(client as Client) : readNodeRedis(client)
+  return 'defineCommand' in client ? readIoRedis(client as DriverClient) : readNodeRedis(client)
 }
 
-function readIoRedis({ options = {}, startupNodes = [] }: Client): KeyOptions {
+function readIoRedis({ options = {}, startupNodes = [] }: DriverClient): KeyOptions {
   // A client for one server keeps no URL, but copies its parameters into the options.
   const parameters = Object.entries(options).filter(([, value]) => typeof value === 'string')
   return {
@@ -43,7 +43,7 @@ function readIoRedis({ options = {}, startupNodes = [] }: Client): KeyOptions {
   }
 }
 
-function readNodeRedis({ _options, options = _options }: Client): KeyOptions {
+function readNodeRedis({ _options, options = _options }: DriverClient): KeyOptions {
   const { url, rootNodes = [], keyPrefix } = { ...options?.defaults, ...options }
   return {
     urls: [url, ...rootNodes.map((node) => node.url)].map(String),
