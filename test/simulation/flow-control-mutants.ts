@@ -26,9 +26,9 @@ export const flowControlMutants: readonly Mutant[] = [
     patches: [
       {
         file: LOCAL_QUEUE,
-        find: 'const wasFull = this.isFull\n',
+        find: 'if (wasFull && this.#local) this.#fillSlots(',
         replace:
-          'if (waiter.fencingToken === 0) return void this.#admitted.splice(index, 1)\nconst wasFull = this.isFull\n',
+          'if (waiter.fencingToken === 0) return\nif (wasFull && this.#local) this.#fillSlots(',
       },
     ],
     maxSeeds: 600,

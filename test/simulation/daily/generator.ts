@@ -13,6 +13,7 @@ import { type DailyPlan, MAX_RUN_MS, type Step } from './plan.ts'
 /** This process never starts the job. */
 const OPERATOR = 'operator'
 const STREAM_ID = 14_000
+const REMOVALS_STREAM_ID = 14_002
 const DAY_COUNT = 5
 /** No two are exactly 24 hours apart, so an instant is the occurrence of only one date. */
 const ZONES = [
@@ -69,7 +70,11 @@ export function generateDailyPlan(seed: number): Plan {
     .filter((at) => from < at && at < until)
   const features = random.subset(OPTIONS, 0.45)
   const replicas = ['p1', 'p2', 'p3'].slice(0, random.integer(1, 3))
-  const steps = generateSteps({ random, features, zones, replicas, occurrences, from, until })
+  const setting = { random, features, zones, replicas, occurrences, from, until }
+  const steps = [
+    ...generateSteps(setting),
+    ...generateUnseenRemovals({ ...setting, random: new Random(seed, REMOVALS_STREAM_ID) }),
+  ]
   const daily: DailyPlan = {
     schedule,
     from,
@@ -144,6 +149,20 @@ function generateRemoval(setting: Setting, firstAt: number): Step[] {
     const restart = createStart(setting, process, restartAt, random.pick(zones))
     return [{ kind: 'stop', at, process }, removal, restart]
   })
+}
+
+/** Removes the job before and after an occurrence, while no replica can reach the server. */
+function generateUnseenRemovals(setting: Setting): Step[] {
+  const { random, features, replicas, occurrences, from } = setting
+  if (!features.includes('removals') || occurrences.length === 0 || !random.chance(0.2)) return []
+  const dueAt = random.pick(occurrences)
+  const firstAt = Math.max(from, dueAt - drawDelayMs(random))
+  const secondAt = dueAt + drawDelayMs(random)
+  const forMs = secondAt - firstAt + drawDelayMs(random)
+  return [
+    ...replicas.map((process): Step => ({ kind: 'partition', at: firstAt, forMs, process })),
+    ...[firstAt, secondAt].map((at): Step => ({ kind: 'remove', at, process: OPERATOR })),
+  ]
 }
 
 /** Generates a fault of some or all processes, which covers a step or an occurrence. */

@@ -56,6 +56,12 @@ export const dailyMutants: readonly Mutant[] = [
     maxSeeds: 300,
   },
   {
+    name: 'second-removal-is-skipped',
+    description: 'a second removal does not cover the occurrence since the first one',
+    patches: [{ file: OPERATIONS, find: 'job.schedule?.history.removal && ', replace: '' }],
+    maxSeeds: 300,
+  },
+  {
     name: 'immediately-outlasts-removal',
     description: '`immediately` applies again after a removal, though the job was started before',
     patches: [
