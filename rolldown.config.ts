@@ -71,8 +71,12 @@ const startupChunks = [
     name: `${backend}-startup`,
     test: (id: string) => startupModules.has(id) && getBackendOf(id) === backend,
   })),
-  // The metrics need only some of these, which would cost the CLI another file at startup.
-  { name: 'status', test: /src[\\/]admin[\\/](status|statuses|release-command)\.ts$/ },
+  // The metrics and the dashboard share different ones with the CLI, which would cost it more files
+  // at startup.
+  {
+    name: 'status',
+    test: /src[\\/]admin[\\/](status|statuses|release-command|next-step|unknown-outcome)\.ts$/,
+  },
 ]
 
 const common = { platform: 'node', external: /^(?!\w:)[@\w]/ } as const
