@@ -16,7 +16,8 @@ test('a scan adds up the effects and the coverage of its workers', async ({ sign
   const args = '--minutes 0.00001 --first-seed 1 --model register,etcd --workers 2 --coverage'
   const output = await simulate(signal, ...args.split(' '))
   expect(output).toMatch(/Effects of faults: +cas +etcd\n/)
-  expect(output).toMatch(/backends\/cas\/ +[3-8]\d\.\d% of/)
+  expect(output).not.toContain('% of 0 lines')
+  expect(output).toMatch(/ store\/ +[3-8]\d\.\d% of/)
   expect(output).toMatch(/backends\/etcd\/ +[3-8]\d\.\d% of/)
   expect(output).toMatch(/backends\/redis\/ +\d\.\d% of/)
   expect(output).toMatch(/^passed: 2 schedules/m)

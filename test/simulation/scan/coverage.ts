@@ -13,7 +13,9 @@ const FOLDERS = [
   'core/',
   'primitives/',
   'jobs/',
-  ...['engine', 'memory', 'cas', 'etcd', 'redis'].map((name) => `backends/${name}/`),
+  'queue/',
+  'store/',
+  ...['memory', 'etcd', 'redis'].map((name) => `backends/${name}/`),
 ]
 const GENERATED_FOLDER = 'backends/etcd/grpc/proto/'
 
