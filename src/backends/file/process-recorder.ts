@@ -47,7 +47,7 @@ export class ProcessRecorder {
       store.log.commit([{ op: 'setProcessRecord', record }])
   }
 
-  /** Withdraws the record for good, before a child inherits the liveness handle. */
+  /** Withdraws the record permanently, before a child inherits the liveness handle. */
   withdraw(log: SegmentLog): void {
     log.commit([{ op: 'setHasChildren', hasChildren: false }, { op: 'setProcessRecord' }])
     this.#isLivenessHandleShared = true

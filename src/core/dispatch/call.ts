@@ -1,4 +1,4 @@
-/** One command on its way through the dispatcher: its priority, its handler and its state. */
+/** One pending command, queued or in flight: its priority, its handler and its state. */
 
 import type { Command } from '../../contract.ts'
 import {

@@ -2,7 +2,7 @@
  * Lets one paced command per round trip through, as TCP does after a timeout (RFC 5681).
  *
  * On an overloaded server, the polls and retries of waiters can make a round trip longer than their
- * `ttl`. Each grant then expires on its way, and its caller queues again, so the load never falls.
+ * `ttl`. Each grant then expires in flight, and its caller queues again, so the load never falls.
  * The commands of such callers therefore take turns, and each is sent behind the polls that are due.
  */
 export class Pacer<T> {

@@ -1,4 +1,4 @@
-/** Encodes and decodes the metadata that is stored with a request, and describes its owner. */
+/** Encodes and decodes the metadata that is stored with a request. */
 
 import type { Runtime } from '../../runtime/runtime.ts'
 import { isObject } from '../../validation/validate.ts'
