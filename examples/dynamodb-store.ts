@@ -2,7 +2,7 @@
  * A holdfast store on a DynamoDB table. Copy this file into your project.
  *
  * It has run only on the emulator dynalite, never on AWS. Mutual exclusion depends on the accuracy
- * of DynamoDB's `Date` header. See docs/dynamodb.md for the table, the IAM policy and the limits.
+ * of DynamoDB's `Date` header. docs/custom-store.md has the table, the IAM policy and the limits.
  */
 import {
   GetItemCommand,

@@ -2,7 +2,7 @@
  * A holdfast store on Upstash's HTTP client. Copy this file into your project.
  *
  * It has run only on Redis behind an imitation of the REST API, never against Upstash. It shares no
- * locks with a `redis:` URL, even in the same database. See docs/upstash.md for the limits.
+ * locks with a `redis:` URL, even in the same database. See docs/custom-store.md for the limits.
  */
 import type { Redis } from '@upstash/redis'
 import { classifyError, type ErrorRule, type Store } from 'holdfast/store'

@@ -1,5 +1,5 @@
 /**
- * One replica of the orders API. docs/example-service.md walks through it.
+ * One replica of the orders API. README.md, beside this file, walks through it.
  *
  * It reads `DATABASE_URL`, `REDIS_URL`, `HOST`, `PORT`, `LOG_LEVEL` and `SHUTDOWN_DELAY_MS`.
  */

@@ -1,6 +1,6 @@
 /**
  * Locks on Cloudflare Durable Objects, with one object for each lock name. Copy this file into your
- * Worker. docs/cloudflare-workers.md has the bindings and the limits.
+ * Worker. docs/platforms.md has the bindings and the limits.
  */
 import { DurableObject } from 'cloudflare:workers'
 import type { ReadResult, Store, WriteRequest } from 'holdfast/store'

@@ -3,7 +3,7 @@
 import { BackendError } from '../errors/errors.ts'
 
 export const UPSTASH_ADVICE =
-  "holdfast has no built-in support for Upstash's REST API; install ioredis, and use the URL rediss://default:PASSWORD@NAME.upstash.io:6379. For locks over HTTP, copy the example store (docs/upstash.md)."
+  "holdfast has no built-in support for Upstash's REST API; install ioredis, and use the URL rediss://default:PASSWORD@NAME.upstash.io:6379. For locks over HTTP, copy the example store (docs/custom-store.md#upstash)."
 
 /** The properties that identify each client, and the error message for it. */
 const UNSUPPORTED_CLIENTS: readonly (readonly [properties: readonly string[], message: string])[] =

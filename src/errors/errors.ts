@@ -282,7 +282,7 @@ export class StaleFencingTokenError extends HoldfastError {
     super(
       'STALE_FENCING_TOKEN',
       lockName,
-      `fencing token ${fencingToken} of "${lockName}" was rejected: the resource has already seen token ${latestToken}. Stop, because a later holder may have written. If new holders are rejected too, does some replica lock on another server or in another namespace? If none does, tokens may have decreased after a change of backend or a restore: reset the guard (docs/fencing-operations.md#changing-the-backend).`,
+      `fencing token ${fencingToken} of "${lockName}" was rejected: the resource has already seen token ${latestToken}. Stop, because a later holder may have written. If new holders are rejected too, does some replica lock on another server or in another namespace? If none does, tokens may have decreased after a change of backend or a restore: reset the guard (docs/fencing.md#changing-the-backend).`,
       options,
     )
     this.fencingToken = fencingToken

@@ -1,4 +1,4 @@
-/** Follows the advice of docs/fencing-operations.md for a holder that has an open cursor. */
+/** Follows the advice of docs/fencing.md for a holder that has an open cursor. */
 
 import { type Connection, Pool } from 'pg'
 import { describe, expect, onTestFinished, test } from 'vitest'

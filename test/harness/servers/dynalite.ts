@@ -19,7 +19,7 @@ const PROGRAM = join(
   '../../../tools/deps/emulators/node_modules/dynalite/cli.js',
 )
 
-/** The table of docs/dynamodb.md. */
+/** The table of docs/custom-store.md#dynamodb. */
 export const LOCK_TABLE = {
   TableName: 'locks',
   BillingMode: 'PAY_PER_REQUEST',
