@@ -23,7 +23,7 @@ export const RECIPE_SERVER = 'redis://my-redis'
 
 /** Every document of the repository. */
 export const documents: readonly string[] = globSync([
-  '{*,docs/**/*,examples/*,examples/monitoring/*}.md',
+  '{*,docs/**/*,examples/*,examples/*/*,tools/*}.md',
   'bench/{*,faults/*,features/*,growth/*,recovery/*}.md',
   'test/{*,robustness/*,simulation/*}.md',
 ]).map((path) => path.replaceAll('\\', '/'))
@@ -35,9 +35,7 @@ export const documents: readonly string[] = globSync([
 export const pages: readonly string[] = [
   'README.md',
   'SECURITY.md',
-  ...documents.filter((path) =>
-    /^docs\/(?!api\/|zh\/|verification|benchmarks|capacity)/.test(path),
-  ),
+  ...documents.filter((path) => /^docs\/(?!api\/|zh\/|verification|performance)/.test(path)),
 ].sort()
 
 /** The pages whose programs in JavaScript run in test/docs/recipes. */
