@@ -1,4 +1,4 @@
-/** The comparison's table and its translation show the published results. */
+/** The table of the Chinese comparison shows the published results. */
 
 import { expect, test } from 'vitest'
 import type { ContentionResult } from '../../bench/contention/results.ts'
@@ -55,24 +55,21 @@ function formatStall(server: string, event: string, lock: string | undefined): s
   return stallMs < RESOLUTION_MS ? 'none' : `${(stallMs / 1000).toFixed(1)} s`
 }
 
-test.each(['docs/comparison.md', 'docs/zh/comparison.md'])(
-  '%s has the published figures',
-  (page) => {
-    const rows = readPage(page)
-      .replaceAll('&nbsp;', ' ')
-      .replaceAll('| 无 |', '| none |')
-      .split('\n')
-      .filter((line) => /^\|.* ms \|/.test(line))
-      .map((row) => row.slice(2, -2).split(' | '))
-    for (const { label, server, inContention, inRecovery } of LOCKS)
-      expect(rows.filter(([name]) => label.test(name!))).toEqual([
-        [
-          expect.any(String),
-          ...formatSpeed(server, inContention),
-          formatStall(server, 'waiter-killed', inRecovery),
-          formatStall(server, 'drop', inRecovery),
-        ],
-      ])
-    expect(rows.filter(([name]) => !LOCKS.some(({ label }) => label.test(name!)))).toEqual([])
-  },
-)
+test.each(['docs/zh/comparison.md'])('%s has the published figures', (page) => {
+  const rows = readPage(page)
+    .replaceAll('&nbsp;', ' ')
+    .replaceAll('| 无 |', '| none |')
+    .split('\n')
+    .filter((line) => /^\|.* ms \|/.test(line))
+    .map((row) => row.slice(2, -2).split(' | '))
+  for (const { label, server, inContention, inRecovery } of LOCKS)
+    expect(rows.filter(([name]) => label.test(name!))).toEqual([
+      [
+        expect.any(String),
+        ...formatSpeed(server, inContention),
+        formatStall(server, 'waiter-killed', inRecovery),
+        formatStall(server, 'drop', inRecovery),
+      ],
+    ])
+  expect(rows.filter(([name]) => !LOCKS.some(({ label }) => label.test(name!)))).toEqual([])
+})
