@@ -370,7 +370,8 @@ export class SqlGuard {
    * import { Pool } from 'pg'
    *
    * const pool = new Pool({ connectionString: 'postgres://localhost' })
-   * // Without this listener, the idle timeout would end the process.
+   * // Without these listeners, a restart or the idle timeout would end the process.
+   * pool.on('error', console.error)
    * pool.on('connect', (client) => client.on('error', console.error))
    * const guard = sqlGuard('postgres')
    * await pool.query(guard.schema)
