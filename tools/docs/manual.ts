@@ -1,6 +1,6 @@
 /**
- * `npm run generate`: generates the command reference in docs/cli.md and docs/cli/run.md from the
- * command table. The build generates the man page.
+ * `npm run generate`: generates the command reference in docs/cli.md from the command table. The
+ * build generates the man page.
  *
  * Also generates test/public-api.txt, which lists each public export with its type, so that API
  * changes are visible in diffs.
@@ -17,14 +17,21 @@ import { formatSynopsis } from '../../src/cli/help.ts'
 import { generatePublicApi } from './public-api.ts'
 
 const PUBLIC_API = 'test/public-api.txt'
-const RUN_PAGE = 'docs/cli/run.md'
 const CLI_PAGE = 'docs/cli.md'
-/** The rest of each page is written by hand. */
-const END_MARKER = '<!-- npm run generate writes everything above this line -->'
+/** The page is written by hand, except between these markers. */
 const START_MARKER = '<!-- npm run generate writes everything below this line -->'
+const END_MARKER = '<!-- npm run generate writes everything above this line -->'
 
-/** Shared options. The first part of docs/cli.md lists the commands that accept them. */
+/** Shared options. The handwritten part of docs/cli.md says which commands accept them. */
 const SHARED_OPTIONS: ReadonlySet<string> = new Set(['url', 'json', 'help'])
+
+/** A guide explains these commands, so the page has only the first paragraph of their help. */
+const SUMMARIZED_COMMANDS: ReadonlySet<string> = new Set([
+  'job pause',
+  'job resume',
+  'job trigger',
+  'ls',
+])
 
 type OptionEntry = readonly [name: string, option: OptionSpec]
 
@@ -33,38 +40,41 @@ const RUN_COMMAND = COMMANDS['run']!
 
 /** Returns the expected content of each generated file. */
 export function generateFiles(): ReadonlyMap<string, string> {
-  const [, runPageTail] = readFileSync(RUN_PAGE, 'utf8').split(END_MARKER)
-  const [cliPageHead] = readFileSync(CLI_PAGE, 'utf8').split(START_MARKER)
-  const commandSections = COMMAND_ENTRIES.filter(([, command]) => command !== RUN_COMMAND).flatMap(
-    ([name, command]) => {
-      const inheritedFlags = omitInherited(command).inherited.map(([option]) => option)
-      const text = `It also accepts these options of [holdfast run](cli/run.md): ${inheritedFlags.map((option) => `\`--${option}\``).join(', ')}.`
-      return [
-        `## holdfast ${name}`,
-        ...formatCommand(name, command),
-        ...(inheritedFlags.every((option) => SHARED_OPTIONS.has(option)) ? [] : [text]),
-      ]
-    },
-  )
   return new Map([
     [PUBLIC_API, generatePublicApi()],
-    [
-      RUN_PAGE,
-      ['# holdfast run', ...formatCommand('run', RUN_COMMAND), EXIT_TABLE, END_MARKER].join(
-        '\n\n',
-      ) + runPageTail!,
-    ],
-    [CLI_PAGE, `${cliPageHead}${[START_MARKER, ...commandSections].join('\n\n')}\n`],
+    [CLI_PAGE, generateCliPage()],
   ])
 }
 
+function generateCliPage(): string {
+  const page = readFileSync(CLI_PAGE, 'utf8')
+  const [head] = page.split(START_MARKER)
+  const [, tail] = page.split(END_MARKER)
+  const reference = [
+    START_MARKER,
+    ...COMMAND_ENTRIES.flatMap(([name, command]) => formatCommand(name, command)),
+    '## Exit codes',
+    EXIT_TABLE,
+    END_MARKER,
+  ]
+  return `${head}${reference.join('\n\n')}${tail}`
+}
+
 function formatCommand(name: string, command: CliCommand): string[] {
-  const { description, options, examples } = omitInherited(command)
+  const { description, options, inherited, examples } = omitInherited(command)
+  const paragraphs = description.map(formatInlineCode)
+  const inheritedFlags = inherited.map(([option]) => `\`--${option}\``).join(', ')
   return [
+    `## holdfast ${name}`,
     `\`holdfast ${name} ${formatSynopsis(command)}\``,
     examples.map(({ text, line }) => `- ${text}: \`${line}\``).join('\n'),
-    ...description.map(formatInlineCode),
+    ...(SUMMARIZED_COMMANDS.has(name)
+      ? [`${paragraphs[0]} See \`--help\` for details.`]
+      : paragraphs),
     ...(options.length > 0 ? [formatOptionTable(options)] : []),
+    ...(inherited.every(([option]) => SHARED_OPTIONS.has(option))
+      ? []
+      : [`It also accepts these options of [holdfast run](#holdfast-run): ${inheritedFlags}.`]),
   ]
 }
 
