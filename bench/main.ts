@@ -153,7 +153,10 @@ if (benchmarks.includes('uncontended')) {
     const rows = await measureUncontended(group, { rounds: getRounds(5), turnMs: TURN_MS })
     printTable(COLUMNS, rows)
     if (options.write && group !== 'memory')
-      updatePage('uncontended --write', (table) => replaceRows(table, rows))
+      updatePage('uncontended --write', (table) =>
+        // Each server's first row names the machine, because a run replaces only those rows.
+        replaceRows(table, rows.with(0, rows[0]!.replace('** |', `**<br>${MACHINE} |`))),
+      )
   }
 }
 if (benchmarks.includes('scale')) {

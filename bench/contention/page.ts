@@ -6,6 +6,7 @@ import {
   formatName,
   formatNumber,
   formatRow,
+  formatSource,
   mergeResults,
   updatePage,
 } from '../lib/page.ts'
@@ -42,7 +43,7 @@ export function writeContentionPage(measured: readonly ContentionResult[]): void
   const byMethod = Map.groupBy(
     results,
     ({ holds, windowMs, machine }) =>
-      `Medians of ${holds[0]!.libraries[0]!.rounds.length} rounds of ${windowMs / 1000} s, measured with ${machine}.`,
+      `Medians of ${holds[0]!.libraries[0]!.rounds.length} rounds of ${windowMs / 1000} s. ${formatSource('contention', [machine])}`,
   )
   const methods = [...byMethod].map(
     ([method, servers]) => `- ${servers.map(({ group }) => TITLES[group]).join(', ')}: ${method}`,

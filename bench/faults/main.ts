@@ -21,7 +21,7 @@
 import { spawnSync } from 'node:child_process'
 import { once } from 'node:events'
 import { chmodSync, existsSync, mkdtempSync, readFileSync, rmSync, writeFileSync } from 'node:fs'
-import { tmpdir } from 'node:os'
+import { availableParallelism, tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { monitorEventLoopDelay } from 'node:perf_hooks'
 import { setTimeout as sleep } from 'node:timers/promises'
@@ -140,6 +140,7 @@ function saveResults(): void {
   if (!values.keep) return
   const stored = readResults()
   writePages({
+    machine: `${availableParallelism()} cores`,
     versions: { ...stored.versions, ...versions },
     cells: { ...stored.cells, ...cells },
   })

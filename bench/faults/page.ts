@@ -7,6 +7,8 @@ import { type Lock, LOCKS } from './locks.ts'
 import { PHONE, WIDE, frozenPicture } from './picture.ts'
 
 export interface Results {
+  /** The machine of the latest run, such as `2 cores`. */
+  readonly machine: string
   /** By package and server. */
   readonly versions: Readonly<Record<string, string>>
   /** The rounds of each cell: `holdfast default on Redis, pause`. */
@@ -138,13 +140,14 @@ function renderStaleWrites(results: Results): string[] {
   ])
 }
 
-function renderVersions({ versions, cells }: Results): string[] {
+function renderVersions({ machine, versions, cells }: Results): string[] {
   const servers = [...new Set(Object.values(LOCKS).map(({ server }) => server))]
   const named = servers.flatMap((server) =>
     versions[server] ? [`${server} ${versions[server]}`] : [],
   )
   const least = Math.min(...Object.values(cells).map(({ length }) => length))
   return [
+    `Measured by \`npm run compare\` on ${machine}.`,
     `The servers were ${named.join(', ')}.`,
     `Each result comes from at least ${least === 1 ? 'one round' : `${least} rounds`}.`,
   ]

@@ -2,7 +2,7 @@
 
 import { FEATURES, listFeatures } from '../../test/harness/costs/features.ts'
 import type { Costs } from '../../test/harness/costs/sample-costs.ts'
-import { formatHead, formatRow, mergeResults, updatePage } from '../lib/page.ts'
+import { formatHead, formatRow, formatSource, mergeResults, updatePage } from '../lib/page.ts'
 import { TITLES } from '../lib/plot.ts'
 import { RELEASE } from '../lib/release.ts'
 import type { FeatureResult, FeaturesResult } from './results.ts'
@@ -14,7 +14,7 @@ const COLUMNS = ['N', 'minimum', 'round trips', 'requests', 'CPU time, ms']
 export function formatFeaturesSections(results: readonly FeaturesResult[]): string {
   const sections = results.map(({ group, machine, features }) => {
     const table = [formatHead(COLUMNS), ...features.flatMap(formatFeatureRows)].join('\n')
-    return `## ${TITLES[group]}\n\nMeasured with ${machine}.\n\n${table}`
+    return `## ${TITLES[group]}\n\n${formatSource(`features ${group}`, [machine])}\n\n${table}`
   })
   return sections.join('\n\n')
 }

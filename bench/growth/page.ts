@@ -2,12 +2,13 @@
 
 import { writeFileSync } from 'node:fs'
 import {
-  CAPACITY_PAGE,
   formatHead,
   formatName,
   formatNumber,
   formatRow,
+  formatSource,
   mergeResults,
+  PERFORMANCE_PAGE,
   updatePage,
 } from '../lib/page.ts'
 import { TITLES } from '../lib/plot.ts'
@@ -28,7 +29,7 @@ export function writeGrowthPage(measured: readonly GrowthResult[]): void {
     writeFileSync(new URL(`docs/images/growth-${part}.svg`, ROOT), drawGrowthPlot(results, part))
     updatePage(`growth ${part} --write`, () => formatGrowthSection(results, part), DETAILS_PAGE)
   }
-  updatePage('growth --write', () => formatGrowthSummary(results), CAPACITY_PAGE)
+  updatePage('growth --write', () => formatGrowthSummary(results), PERFORMANCE_PAGE)
 }
 
 /** Returns the table of the largest size that each backend suits, with its definition. */
@@ -44,12 +45,13 @@ export function formatGrowthSummary(results: readonly GrowthResult[]): string {
     ]),
   )
   const definition = `Each cell is the largest measured size at which nothing failed, and a busy lock kept ${SUITABLE_PERCENT}% of its rate at the smallest size. A plus means that the benchmark goes no further.`
-  return `${[formatHead(columns), ...rows].join('\n')}\n\n${definition} ${describeMachines(results)}`
+  return `${[formatHead(columns), ...rows].join('\n')}\n\n${definition} ${describeSource(results, 'growth', parts)}`
 }
 
 export function formatGrowthSection(results: readonly GrowthResult[], part: Part): string {
   const image = `![${describePlot(part)}](../../docs/images/growth-${part}.svg)`
-  return `${image}\n\n${formatGrowthTable(results, part)}`
+  const source = describeSource(results, `growth ${part}`, [part])
+  return [image, formatGrowthTable(results, part), source].join('\n\n')
 }
 
 export function formatGrowthTable(results: readonly GrowthResult[], part: Part): string {
@@ -126,7 +128,11 @@ function formatFailures(count: number, kind: 'failed' | 'hung' = 'failed'): stri
   return count > 0 ? `<br>**${count.toLocaleString('en')} ${kind}**` : ''
 }
 
-function describeMachines(results: readonly GrowthResult[]): string {
-  const machines = results.flatMap((result) => PARTS.flatMap((part) => result[part]?.machine ?? []))
-  return `Measured with ${[...new Set(machines)].join(', and ')}, which the clients and the server share.`
+function describeSource(
+  results: readonly GrowthResult[],
+  args: string,
+  parts: readonly Part[],
+): string {
+  const machines = results.flatMap((result) => parts.flatMap((part) => result[part]?.machine ?? []))
+  return formatSource(args, machines)
 }

@@ -1,6 +1,6 @@
 /**
- * Measures how late jobs start when 1,000 are due together on three replicas. docs/benchmarks.md
- * explains the results.
+ * Measures how late jobs start when 1,000 are due together on three replicas.
+ * bench/jobs/README.md has the method and the results.
  *
  * `npm run bench -- jobs [SERVER …] [SCHEDULER …] [--jobs N] [--quick] [--write]`
  *

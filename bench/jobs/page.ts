@@ -1,6 +1,13 @@
 /** Formats the results of the jobs benchmark, and writes them into the documentation. */
 
-import { formatHead, formatName, formatRow, mergeResults, updatePage } from '../lib/page.ts'
+import {
+  formatHead,
+  formatName,
+  formatRow,
+  formatSource,
+  mergeResults,
+  updatePage,
+} from '../lib/page.ts'
 import { RELEASE } from '../lib/release.ts'
 import type { JobsResult, Lateness, SchedulerResult } from './results.ts'
 import type { Scheduler } from './schedulers.ts'
@@ -31,15 +38,15 @@ export function formatJobsTable(results: readonly JobsResult[]): string {
       return formatRow([title, ...formatCells(result)])
     }),
   )
-  const machines = [...new Set(results.map(({ machine }) => machine))].join(' and ')
-  const note = `Measured with ${machines}, which the replicas and the server share. *Other load* is the share of the cores that unrelated programs used in the steady state. It delays the starts, so compare times only at a similar load.`
+  const machines = results.map(({ machine }) => machine)
+  const note = `${formatSource('jobs', machines)} *Other load* is the share of the cores that unrelated programs used in the steady state. It delays the starts, so compare times only at a similar load.`
   return `${[formatHead(COLUMNS), ...rows].join('\n')}\n\n${note}`
 }
 
 /** Replaces the published results of the measured servers, and regenerates the table. */
 export function writeJobsPage(measured: readonly JobsResult[]): void {
   const results = mergeResults(RESULTS, measured)
-  updatePage('jobs --write', () => formatJobsTable(results), 'docs/benchmarks.md')
+  updatePage('jobs --write', () => formatJobsTable(results), 'bench/jobs/README.md')
 }
 
 function formatCells(result: SchedulerResult): string[] {

@@ -4,7 +4,7 @@ import { readFileSync, writeFileSync } from 'node:fs'
 import type { Group } from './contestants/groups.ts'
 import { TITLES } from './plot.ts'
 
-export const CAPACITY_PAGE = 'docs/capacity.md'
+export const PERFORMANCE_PAGE = 'docs/performance.md'
 const END = '<!-- End of the generated part. -->'
 
 /** Replaces the measured fields of each server in a JSON file, and returns all results. */
@@ -50,6 +50,11 @@ export function replaceRows(table: string, rows: readonly string[]): string {
   if (start === -1) return [...lines, ...rows].join('\n')
   const next = lines.findIndex((line, index) => index > start && getServer(line) !== undefined)
   return lines.toSpliced(start, (next === -1 ? lines.length : next) - start, ...rows).join('\n')
+}
+
+/** Names the command and the machines behind a table. A page does not show its markers. */
+export function formatSource(args: string, machines: readonly string[]): string {
+  return `Measured by \`npm run bench -- ${args}\` with ${[...new Set(machines)].join(', and ')}.`
 }
 
 export function formatHead(columns: readonly string[]): string {

@@ -29,7 +29,7 @@ import { availableParallelism } from 'node:os'
 import { parseScriptArgs } from '../../test/harness/processes/parse-script-args.ts'
 import { installPackages } from '../../tools/packages.mjs'
 import { exitOnSignals, refuse } from '../lib/arguments.ts'
-import { updatePage } from '../lib/page.ts'
+import { PERFORMANCE_PAGE, updatePage } from '../lib/page.ts'
 import { findSyncguardVersion, readPinnedVersions } from '../peers/shared/packages.ts'
 import { LIBRARIES, type Library, type Peer } from './libraries.ts'
 import { measure } from './measure.ts'
@@ -258,5 +258,5 @@ function publish(row: Row): void {
   const rows = mergeRows(published, [row], CELLS)
   writeFileSync(RESULTS, `${JSON.stringify(rows, undefined, 2)}\n`)
   updatePage('recovery --write', () => formatTables(rows, getTitle), 'bench/recovery/README.md')
-  updatePage('recovery --write', () => formatOverview(rows), 'docs/benchmarks.md')
+  updatePage('recovery --write', () => formatOverview(rows), PERFORMANCE_PAGE)
 }

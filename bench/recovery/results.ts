@@ -1,6 +1,6 @@
 /** Computes, merges and formats the results of the recovery benchmark. */
 
-import { formatHead, formatRow } from '../lib/page.ts'
+import { formatHead, formatRow, formatSource } from '../lib/page.ts'
 import { median } from '../lib/statistics.ts'
 
 /** A stall is bold if it exceeds the server's outage plus a dead holder's TTL by more than this. */
@@ -32,14 +32,7 @@ const OVERVIEW_COLUMNS: readonly OverviewColumn[] = [
   { title: 'redlock', backend: 'redis', library: 'redlock' },
   { title: 'redis-semaphore', backend: 'redis', library: 'redis-semaphore' },
   { title: 'syncguard', backend: 'redis', library: 'syncguard' },
-]
-const TUNED_COLUMNS: readonly OverviewColumn[] = [
-  { title: 'holdfast on Redis', backend: 'redis', library: 'holdfast' },
-  { title: 'redlock', backend: 'redis', library: 'tuned redlock' },
-  { title: 'redis-semaphore', backend: 'redis', library: 'tuned redis-semaphore' },
-  { title: 'syncguard', backend: 'redis', library: 'tuned syncguard' },
-  { title: 'holdfast on etcd', backend: 'etcd', library: 'holdfast' },
-  { title: 'etcd3', backend: 'etcd', library: 'tuned etcd3' },
+  { title: 'redis-semaphore, tuned', backend: 'redis', library: 'tuned redis-semaphore' },
 ]
 
 interface Stall {
@@ -168,27 +161,21 @@ function filterOutcomes(rows: readonly Row[], isKept: (outcome: Outcome) => bool
   return rows.map((row) => ({ ...row, outcomes: row.outcomes.filter(isKept) }))
 }
 
-/** Formats the stalls after the most common events: with default drivers, and with tuned ones. */
+/** Formats the stalls after the most common events. */
 export function formatOverview(rows: readonly Row[]): string {
-  const tunedRows = rows.filter(({ outcomes }) => outcomes.some(isTuned))
-  return [
-    formatOverviewTable(rows, OVERVIEW_COLUMNS),
-    'With a timeout of 1 s in the drivers of the other libraries:',
-    formatOverviewTable(tunedRows, TUNED_COLUMNS),
-  ].join('\n\n')
-}
-
-function formatOverviewTable(rows: readonly Row[], columns: readonly OverviewColumn[]): string {
   const lines = Object.entries(OVERVIEW_EVENTS).flatMap(([event, description]) => {
     const measured = rows.filter((row) => row.event === event)
-    const cells = columns.map(({ backend, library }) => {
+    const cells = OVERVIEW_COLUMNS.map(({ backend, library }) => {
       const row = measured.find((each) => each.backend === backend)
       const outcome = row?.outcomes.find((each) => each.library === library)
-      return outcome ? formatStall(outcome) : 'not measured'
+      return outcome ? formatStall(outcome) : '–'
     })
     return measured.length > 0 ? formatRow([description, ...cells]) : []
   })
-  return [formatHead(columns.map(({ title }) => title)), ...lines].join('\n')
+  const table = [formatHead(OVERVIEW_COLUMNS.map(({ title }) => title)), ...lines].join('\n')
+  // An environment lists the server and the libraries, and then the machine.
+  const machines = rows.map(({ environment }) => environment.split(', ').at(-1)!)
+  return `${table}\n\n${formatSource('recovery', machines)}`
 }
 
 /** Formats one round for the progress output. */
@@ -254,7 +241,7 @@ function formatConditions(rows: readonly Row[]): string {
   const environments = [...new Set(rows.map(({ environment }) => environment))]
   const rounds = [...new Set(rows.map(({ rounds }) => rounds))].sort((a, b) => a - b).join(' or ')
   const method = rounds === '1' ? 'One round' : `Medians of ${rounds} rounds`
-  return `${method}. Measured with ${environments.join('; and with ')}.`
+  return `${method}. ${formatSource(`recovery ${rows[0]!.backend}`, [environments.join('; and with ')])}`
 }
 
 function formatStall({ stallMs, hasRecovered }: Stall): string {

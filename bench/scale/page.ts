@@ -1,7 +1,7 @@
 /** Formats the results of `npm run bench -- scale`, and writes them into the documentation. */
 
 import { writeFileSync } from 'node:fs'
-import { mergeResults, updatePage } from '../lib/page.ts'
+import { formatSource, mergeResults, updatePage } from '../lib/page.ts'
 import { isMeasured, type Point, type ScaleResult, type Series } from './measure.ts'
 import { drawScalePlot } from './plot.ts'
 
@@ -29,10 +29,10 @@ export function formatScaleTable(results: readonly ScaleResult[]): string {
 /** Replaces the published results of the measured servers, and regenerates the plot and table. */
 export function writeScalePage(measured: readonly ScaleResult[]): void {
   const results = mergeResults(RESULTS, measured)
-  const machines = [...new Set(results.map(({ machine }) => machine))].join(', and ')
+  const machines = results.map(({ machine }) => machine)
   const generated = [
     '![Throughput and peak memory by the number of concurrent calls, for holdfast and one other library on each server](../docs/images/scale.svg)',
-    `Successful calls per second, and peak memory. Measured with ${machines}, which the server shares:`,
+    `Successful calls per second, and peak memory. ${formatSource('scale', machines)}`,
     formatScaleTable(results),
   ].join('\n\n')
   writeFileSync(PLOT, drawScalePlot(results))

@@ -3,12 +3,13 @@
 import { writeFileSync } from 'node:fs'
 import type { Group } from '../lib/contestants/groups.ts'
 import {
-  CAPACITY_PAGE,
   formatHead,
   formatName,
   formatNumber,
   formatRow,
+  formatSource,
   mergeResults,
+  PERFORMANCE_PAGE,
   updatePage,
 } from '../lib/page.ts'
 import { TITLES } from '../lib/plot.ts'
@@ -43,7 +44,7 @@ export function formatServiceSections(results: readonly ServiceResult[]): string
   return sections.join('\n\n')
 }
 
-/** Returns the table of "Capacity", with its definition. */
+/** Returns the table of the loads that one name sustains, with its definition. */
 export function formatSustainedLoads(results: readonly ServiceResult[]): string {
   const rows = results.map(({ group, sweeps }) => {
     const { libraries } = sweeps['one-name']
@@ -63,7 +64,8 @@ export function formatSustainedLoads(results: readonly ServiceResult[]): string 
   ]
   const definition = `A lock *sustains* a load if every call succeeds, and 99% of them take at most ${SUSTAINED_P99_MS} ms, including the wait and the work. The table shows the highest such load among ${WORKLOADS['one-name'].loads.join(', ')} calls per second.`
   const table = [formatHead(columns), ...rows].join('\n')
-  return `${table}\n\n${definition}`
+  const machines = results.map(({ machine }) => machine)
+  return `${table}\n\n${definition} ${formatSource('service', machines)}`
 }
 
 /** Replaces the published results of the measured servers, and regenerates plots and tables. */
@@ -75,7 +77,7 @@ export function writeServicePages(measured: readonly ServiceResult[]): void {
   }
   writeFileSync(new URL('docs/images/service-redis.svg', ROOT), drawRedisPlot(results))
   updatePage('service --write', () => formatServiceSections(results))
-  updatePage('service --write', () => formatSustainedLoads(results), CAPACITY_PAGE)
+  updatePage('service --write', () => formatSustainedLoads(results), PERFORMANCE_PAGE)
 }
 
 function formatTable(results: readonly ServiceResult[], workload: Workload): string {
@@ -123,8 +125,11 @@ function describeSamples(results: readonly ServiceResult[], workload: Workload):
   const methods = results.map(({ sweeps, rounds, windowMs, machine }) => {
     const sizes = sweeps[workload].perfect.map(({ calls }) => calls.toLocaleString('en'))
     const seconds = (windowMs * WORKLOADS[workload].windowShare) / 1000
-    return `Each load ran ${rounds === 1 ? 'once' : `${rounds} times`} for ${seconds} s, which gives samples of ${sizes[0]} to ${sizes.at(-1)} calls. Measured with ${machine}, which the server shares.`
+    return `Each load ran ${rounds === 1 ? 'once' : `${rounds} times`} for ${seconds} s, which gives samples of ${sizes[0]} to ${sizes.at(-1)} calls. ${formatSource('service', [machine])}`
   })
   if (new Set(methods).size === 1) return methods[0]!
-  return results.map(({ group }, index) => `- ${TITLES[group]}: ${methods[index]}`).join('\n')
+  const byMethod = Map.groupBy(results, (_, index) => methods[index]!)
+  return [...byMethod]
+    .map(([method, same]) => `- ${same.map(({ group }) => TITLES[group]).join(', ')}: ${method}`)
+    .join('\n')
 }

@@ -37,7 +37,7 @@ test.each(PARTS)('the table and the plot of %s show the results of five servers'
 })
 
 test('the summary shows the published results', () => {
-  expect(readFileSync('docs/capacity.md', 'utf8')).toContain(formatGrowthSummary(published))
+  expect(readFileSync('docs/performance.md', 'utf8')).toContain(formatGrowthSummary(published))
 })
 
 test('the published goodput has every point that the benchmark measures', () => {

@@ -52,7 +52,7 @@ test('a start is late by the time since its occurrence, even if it was queued la
 const published = JSON.parse(readPage('bench/results/jobs.json')) as JobsResult[]
 
 test('the table shows the published results', () => {
-  expect(readPage('docs/benchmarks.md')).toContain(formatJobsTable(published))
+  expect(readPage('bench/jobs/README.md')).toContain(formatJobsTable(published))
 })
 
 test.each(['redis', 'etcd', 'postgres'])(

@@ -48,7 +48,7 @@ test("each ratio is the number before it, divided by holdfast's number in that c
 test('the tables and the plots show the published results', () => {
   expect(page).toContain(formatContentionTable(results))
   expect(page).toContain(formatServiceSections(service))
-  expect(readFileSync('docs/capacity.md', 'utf8')).toContain(formatSustainedLoads(service))
+  expect(readFileSync('docs/performance.md', 'utf8')).toContain(formatSustainedLoads(service))
   expect(readFileSync('docs/images/service-redis.svg', 'utf8')).toBe(drawRedisPlot(service))
   for (const workload of ['one-name', 'zipf'] as const)
     expect(readFileSync(`docs/images/service-${workload}.svg`, 'utf8')).toBe(

@@ -93,7 +93,7 @@ test('the table marks long stalls, and leaves the cells of a missing peer empty'
     '| `crash` | 1.0 s | 3.0 s |  | **≥ 0.2 s**, 3 failed |',
     '| `drop` | 1.0 s | **3.1 s** | 0.5 s |  |',
     '',
-    'Medians of 3 rounds. Measured with Redis 8.',
+    'Medians of 3 rounds. Measured by `npm run bench -- recovery redis` with Redis 8.',
     'Calls of peer failed with `A`, `B`.',
   ])
 })
@@ -131,5 +131,5 @@ test('the pages show the published results', () => {
   const rows = JSON.parse(readFileSync('bench/results/recovery.json', 'utf8')) as Row[]
   const page = readFileSync('bench/recovery/README.md', 'utf8').replaceAll(/^### .*$/gm, '### ')
   expect(page).toContain(formatTables(rows, () => ''))
-  expect(readFileSync('docs/benchmarks.md', 'utf8')).toContain(formatOverview(rows))
+  expect(readFileSync('docs/performance.md', 'utf8')).toContain(formatOverview(rows))
 })

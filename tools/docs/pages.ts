@@ -24,7 +24,7 @@ export const RECIPE_SERVER = 'redis://my-redis'
 /** Every document of the repository. */
 export const documents: readonly string[] = globSync([
   '{*,docs/**/*,examples/*,examples/*/*,tools/*}.md',
-  'bench/{*,faults/*,features/*,growth/*,recovery/*}.md',
+  'bench/{*,faults/*,features/*,growth/*,jobs/*,recovery/*}.md',
   'test/{*,robustness/*,simulation/*}.md',
 ]).map((path) => path.replaceAll('\\', '/'))
 
