@@ -1,4 +1,4 @@
-# A pushed tag stages the package on npm. A maintainer reviews and publishes it (docs/releasing.md).
+# A pushed tag stages the package on npm. A maintainer reviews and publishes it (tools/releasing.md).
 name: release
 on:
   push:

@@ -1,5 +1,5 @@
 # Publishes the site. The site has installation instructions, so run this workflow only after the
-# package is published (docs/releasing.md).
+# package is published (tools/releasing.md).
 name: site
 on: workflow_dispatch
 

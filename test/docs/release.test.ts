@@ -27,10 +27,7 @@ test('after the first release, every page installs the package from npm', () => 
   execFileSync(process.execPath, [resolve('tools/docs/first-release.mjs')], { cwd: copy })
   const texts = pages.map((page) => readFileSync(join(copy, page), 'utf8'))
   const preReleasePattern = /not on npm|on npm:|发布到 npm|no published version|holdfast-0/
-  // releasing.md tells the owner how to release.
-  const stale = pages.filter(
-    (page, index) => !page.endsWith('releasing.md') && preReleasePattern.test(texts[index]!),
-  )
+  const stale = pages.filter((_, index) => preReleasePattern.test(texts[index]!))
   expect(stale).toEqual([])
   expect(texts.filter((text) => text.includes('npm install holdfast'))).not.toEqual([])
 })
