@@ -90,6 +90,7 @@ test.each([
   expect(await fixture.acquire(fixture.createBackend())).toMatchObject({ status: 'held' })
 })
 
+// The client's clock that a write stores must include all time that has elapsed, also in an outage.
 test("a jump of the store's clock right after an outage does not free a lock", async () => {
   const fixture = new StoreFixture()
   let isUnavailable = true
@@ -105,6 +106,7 @@ test("a jump of the store's clock right after an outage does not free a lock", a
   expect(await fixture.acquire(fixture.createBackend())).toMatchObject({ status: 'rejected' })
 })
 
+// A lagging clock must not replace a correct one, or the next client would count the lag as elapsed.
 test("a jump of the store's clock does not free a lock, even if a waiter's clock is behind", async () => {
   const fixture = new StoreFixture()
   const laggingRuntime = fixture.time.runtime()

@@ -122,6 +122,7 @@ async function startSemiSyncMariadb(track: Track): Promise<Topology> {
   return {
     url: primary.url,
     cutReplication: () => link.blackhole(),
+    // MariaDB reports success for a killed wait, unless the write is in a compound statement.
     async cancelWaits() {
       for (const { Id, State } of await query(primary.url, 'SHOW PROCESSLIST'))
         if (/semi-sync/i.test(String(State))) await query(primary.url, `KILL QUERY ${Id}`)

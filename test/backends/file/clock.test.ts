@@ -1,4 +1,7 @@
-/** The wall clock from which fencing tokens are derived. */
+/**
+ * The wall clock from which fencing tokens are derived. It needs microseconds: with milliseconds, a
+ * removed store that is still in use and its replacement could issue the same token.
+ */
 
 import { expect, test } from 'vitest'
 import { PreciseWallClock } from '../../../src/backends/file/clock.ts'

@@ -148,6 +148,7 @@ test.each([
   expect((await second.tryAcquire('job')) === undefined).toBe(isTaken)
 })
 
+// A lock that was acquired after the loss hides it, so the least recently confirmed are probed.
 test.each([
   ['20 short locks', 20, 50],
   ['200 short locks', 200, 50],

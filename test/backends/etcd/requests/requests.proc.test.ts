@@ -58,6 +58,8 @@ const ACQUIRE_KINDS: [string, (locks: Locks) => Promise<Pick<Lease, 'release'>>]
   ['a reader', (locks) => locks.readWriteLock('a').readLock().acquire()],
   ['the holder of a permit', (locks) => locks.semaphore('a', 3).acquire()],
 ]
+// A retry writes only if its key does not exist. Overwriting the key would report a wrong fencing
+// token, and leave a key that blocks the lock.
 test.each(ACQUIRE_KINDS)(
   '%s resends its acquire after a lost reply, and leaves no key behind',
   async (_, acquire) => {
