@@ -1,6 +1,5 @@
 /**
- * The rules for imports, which CONTRIBUTING.md explains. The linter has the rules for
- * clocks, timers and random numbers.
+ * The rules for imports. The linter has the rules for clocks, timers and random numbers.
  *
  * This reads text, and not a syntax tree. The sources are formatted, so an import statement starts
  * its line.
@@ -11,7 +10,7 @@ import { dirname, join, normalize } from 'node:path/posix'
 import { expect, test } from 'vitest'
 
 /**
- * The rows of the table in CONTRIBUTING.md. A folder may import itself, the folders before it in its
+ * The layers of `src/`, from the bottom up. A folder may import itself, the folders before it in its
  * row, and the rows in `above`. Folders that are joined by `|` import none of each other.
  */
 const ROWS: Readonly<Record<string, { readonly folders: string; readonly above?: string }>> = {
