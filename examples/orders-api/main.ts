@@ -1,5 +1,5 @@
 /**
- * One replica of the orders API. README.md, beside this file, walks through it.
+ * One replica of the orders API. README.md, beside this file, says how to run it.
  *
  * It reads `DATABASE_URL`, `REDIS_URL`, `HOST`, `PORT`, `LOG_LEVEL` and `SHUTDOWN_DELAY_MS`.
  */
@@ -57,6 +57,8 @@ candidate.done.catch((error: unknown) => {
 })
 
 await once(stopping.signal, 'abort')
+// The shutdown allows 3 s for the load balancer, 15 s to drain, 10 s for `locks.close()` and 1 s
+// for the rest. That adds up to 29 s, which fits into the 30 s that Kubernetes allows.
 logger.info('stopping')
 // `/readyz` fails from now on. Keep serving until the load balancer has stopped routing here.
 await sleep(Number(SHUTDOWN_DELAY_MS))

@@ -1,4 +1,10 @@
-/** Logs and traces. Both go to stdout as JSON lines, so the example needs no collector. */
+/**
+ * Logs and traces. Both go to stdout as JSON lines, so the example needs no collector.
+ *
+ * If your service already starts an SDK, such as `NodeSDK`, you only need to call
+ * `instrument({ locks })` after it has started. The metrics need such an SDK, because this file
+ * registers no meter provider.
+ */
 import { context, trace } from '@opentelemetry/api'
 import { AsyncLocalStorageContextManager } from '@opentelemetry/context-async-hooks'
 import { TracerProvider, BatchSpanProcessor, type SpanExporter } from '@opentelemetry/sdk-trace'
@@ -9,7 +15,7 @@ export const logger = pino({
   mixin: () => ({ traceId: trace.getActiveSpan()?.spanContext().traceId }),
 })
 
-/** In production, use `new OTLPTraceExporter()` instead. */
+/** In production, use `new OTLPTraceExporter()` instead, and set `OTEL_EXPORTER_OTLP_ENDPOINT`. */
 const exporter: SpanExporter = {
   export(spans, done) {
     for (const span of spans) {

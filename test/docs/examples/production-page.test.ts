@@ -12,7 +12,7 @@ function removeLayout(code: string): string {
 test('each excerpt is part of the example', () => {
   const sources = globSync('examples/orders-api/*.ts').map(readPage).map(removeLayout)
   // An excerpt with an ID has a test of its own.
-  const excerpts = pages
+  const excerpts = [...pages, 'examples/orders-api/README.md']
     .flatMap(readExcerpts)
     .filter(({ id, language }) => language === 'ts' && id === undefined)
     .map(({ code }) => code)
