@@ -1,17 +1,14 @@
 /** A guide shows a small, complete example first. Longer programs come further down. */
 
 import { expect, test } from 'vitest'
-import { RECIPE_PAGES, pages, readCodeBlocks, readPage } from '../../tools/docs/pages.ts'
+import { pages, readCodeBlocks, readPage } from '../../tools/docs/pages.ts'
 
 /** Imports and empty lines count too. */
 const MAX_OPENING_LINES = 10
 
 const CODE_BLOCK = /^```(\w.*)\n([^]*?)\n```$/m
 
-/** A recipe is one whole program to copy, and a shortened version of it would be unsafe. */
-const guides = pages
-  .filter((page) => !RECIPE_PAGES.includes(page))
-  .filter((page) => page.startsWith('docs/') && CODE_BLOCK.test(readPage(page)))
+const guides = pages.filter((page) => page.startsWith('docs/') && CODE_BLOCK.test(readPage(page)))
 
 test.each(guides)(`%s opens with at most ${MAX_OPENING_LINES} lines of tested code`, (page) => {
   const [, fence, opening] = CODE_BLOCK.exec(readPage(page))!

@@ -58,17 +58,13 @@ const hasOwnTest = hasId(
   'tutorial-program',
   'tutorial-holder',
   'tutorial-waiter',
-  // recipes/one-machine.proc.test.ts
-  'agent-commands',
-  'settings-file',
-  'token-refresh-cli',
   // The tests of the installation and of the demo.
   'readme-install',
   'tutorial-install',
   'readme-demo',
 )
-/** These would run the tests again, or publish something. */
-const mustNotRun = hasId('readme-tests', 'release-filter-history', 'release-create-repository')
+/** This would run the tests again. */
+const mustNotRun = hasId('readme-tests')
 const PUBLISHING_COMMAND = /\b(?:gh |git push|npm publish)/
 
 const blocks = [...pages, 'llms.txt'].flatMap(readCodeBlocks).filter((block) => !needsPrisma(block))

@@ -18,7 +18,7 @@ export interface CodeBlock {
 /** The columns that a line in a code block may have. The site has room for them at 1,280 pixels. */
 export const MAX_CODE_COLUMNS = 80
 
-/** The server in recipes for several machines. */
+/** The server in blocks for several machines. */
 export const RECIPE_SERVER = 'redis://my-redis'
 
 /** Every document of the repository. */
@@ -37,11 +37,6 @@ export const pages: readonly string[] = [
   'SECURITY.md',
   ...documents.filter((path) => /^docs\/(?!api\/|zh\/|verification|performance)/.test(path)),
 ].sort()
-
-/** The pages whose programs in JavaScript run in test/docs/recipes. */
-export const RECIPE_PAGES: readonly string[] = pages.filter((path) =>
-  path.startsWith('docs/recipes/'),
-)
 
 /** The Chinese pages. Their snippets equal the English ones, so they are not run again. */
 export const chinesePages: readonly string[] = documents.filter((path) =>

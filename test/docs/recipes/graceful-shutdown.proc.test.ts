@@ -14,12 +14,14 @@ import { freePort } from '../../harness/servers/free-port.ts'
 import { RedisServer } from '../../harness/servers/redis.ts'
 import { send, startLoad } from './helpers/load.ts'
 import { makeReportDue } from './helpers/nightly-job.ts'
+import { readRecipe, runRecipe } from './helpers/recipe.ts'
 
 const JOB_COUNT = 500
 
 const server = await RedisServer.start()
 const redis = new Redis(server.port)
 const locks = connect(server.url)
+const serverEnv = { HOLDFAST_URL: server.url, REDIS_URL: server.url }
 const queue = new Queue('mail', { connection: { url: server.url } })
 beforeEach(() => redis.flushall())
 afterAll(async () => {
@@ -193,8 +195,8 @@ test('both NestJS programs close the locks in the same hook', () => {
 
 test('the recipe for a web server completes the requests in flight', async () => {
   const port = await freePort()
-  const code = readProgram('one-request-per-user')
-  const program = new Host('one').runExample(code, { PORT: String(port) })
+  const env = { ...serverEnv, PORT: String(port) }
+  const program = runRecipe(new Host('one'), readRecipe('one-request-per-user.ts'), { env })
 
   const { statuses, count } = await terminateUnderLoad(program, port)
 
@@ -213,26 +215,32 @@ const INTERRUPTED_APP = `
     await resumed
     return false
   }
-  export { work as pay, work as charge, work as sellOne, work as isSold, work as sellIfUnsold }`
+  export { work as pay, work as sellOne, work as isSold, work as sellIfUnsold }`
 
-function startInterruptedProgram(code: string, env: NodeJS.ProcessEnv = {}): Program {
-  return new Host('one')
+/** @param source - The file name of a recipe, or the ID of a block. */
+function startInterruptedProgram(source: string, env: NodeJS.ProcessEnv): Program {
+  const host = new Host('one')
+  if (source.endsWith('.ts'))
+    return runRecipe(host, readRecipe(source), {
+      app: INTERRUPTED_APP,
+      env: { ...serverEnv, ...env },
+    })
+  return host
     .writeFile('app.mjs', INTERRUPTED_APP)
-    .runExample(code.replace(/from '\.\/.*'/, "from './app.mjs'"), env)
+    .runExample(readProgram(source).replace(/from '\.\/.*'/, "from './app.mjs'"), env)
 }
 
 test.each([
-  ['load-shedding', '/items/7/buy', 201, []],
-  ['seat-reservation', '/seats/7/reserve', 200, ['seat:7']],
+  ['load-shedding.ts', '/items/7/buy', 201, []],
+  ['reservation.ts', '/seats/7/reserve', 200, ['seat:7']],
   ['express-route', '/orders/7/pay', 200, []],
   ['fastify-route', '/orders/7/pay', 200, []],
   ['hono-middleware', '/orders/7/pay', 200, []],
 ])(
   '%s answers the request that holds a lock, ends its connection, and exits',
-  async (id, path, status, keptLocks) => {
+  async (source, path, status, keptLocks) => {
     const port = await freePort()
-    const code = readProgram(id)
-    const program = startInterruptedProgram(code, { PORT: String(port) })
+    const program = startInterruptedProgram(source, { PORT: String(port) })
     const probe = async (agent = new Agent()) => (await send('GET', port, '/', agent)).status
     await until(async () => (await probe()) === 404, 'the server')
     const keepAlive = new Agent({ keepAlive: true })
@@ -252,23 +260,12 @@ test.each([
   },
 )
 
-test('the recipe for payments records the charge in flight, and releases its lock', async () => {
-  const code = readProgram('idempotent-payment')
-  const program = startInterruptedProgram(code)
-  await program.waitForStdout('working')
-  program.kill('SIGTERM')
-  program.kill('SIGHUP')
-
-  expect((await program.ended).stderr).toBe('')
-  expect(await redis.get('paid:42')).toBe('yes')
-  expect(await locks.admin.inspect('invoice:42')).toBeUndefined()
-})
-
 test('the recipe for BullMQ leaves the jobs that it has not fetched in the queue', async () => {
   await addJobs()
-  const program = new Host('one')
-    .writeFile('mail.mjs', APP)
-    .runExample(readProgram('bullmq-tenants'))
+  const program = runRecipe(new Host('one'), readRecipe('bullmq-tenants.ts'), {
+    app: APP,
+    env: serverEnv,
+  })
   await program.waitForStdout('mail finished')
   program.kill('SIGTERM')
 

@@ -3,9 +3,8 @@
 import { expect, test, vi } from 'vitest'
 import { connect, type ConnectOptions, httpStatus, LeaseLostError } from '../../../src/index.ts'
 import { memoryBackend, simulatedTime } from '../../../src/testing/index.ts'
-import { readSnippet } from '../../../tools/docs/pages.ts'
-import { getOutcome, startReplica } from './helpers/replica.ts'
-import { readAsJavaScript } from './helpers/run-module.ts'
+import { readRecipe, readRecipeOrSnippet } from './helpers/recipe.ts'
+import { createPoolClass, getOutcome, startReplica } from './helpers/replica.ts'
 
 const LIMIT_MS = 15 * 60_000
 const hang = (): Promise<never> => new Promise(() => {})
@@ -21,36 +20,37 @@ function simulate() {
 }
 
 /** Stands in for Express, Fastify and `node:http`. `listen` handles one request. */
-function createServer(handle: (request: object, response: object) => Promise<unknown>) {
+function createServer(handle: (request: object, response: object) => unknown) {
   const request = { params: { id: '7', item: '7' }, headers: { 'x-user': '7' } }
+  const response = { writeHead: () => response, end() {} }
   return {
     listening: true,
     use() {},
     addHook() {},
     setErrorHandler() {},
     post: (_path: string, handler: typeof handle) => (handle = handler),
-    listen: () => void getOutcome(handle(request, {})),
+    listen: () => void getOutcome(Promise.resolve(handle(request, response))),
   }
 }
 
 test.each([
   ['concurrency-limit', 'askInTurn()'],
-  ['fail-open', "withOptionalLock('prices', work)"],
-  ['idempotent-payment', ''],
-  ['load-shedding', ''],
-  ['one-request-per-user', ''],
-  ['renew-on-progress', 'importAll([1])'],
-  ['account-transfer', 'transfer(1, 2, 100)'],
+  ['fail-open.ts', "withOptionalLock('prices', work)"],
+  ['idempotent-payments.ts', ''],
+  ['load-shedding.ts', ''],
+  ['one-request-per-user.ts', ''],
+  ['renew-on-progress.ts', 'importAll([1])'],
+  ['transfer.ts', 'transfer(1, 2, 100)'],
   ['payment-handler', "handlePayment('7')"],
   ['express-route', ''],
   ['fastify-route', ''],
   ['nextjs-route', "POST({}, { params: { id: '7' } })"],
   ['nextjs-client', "locks.run('order:7', work)"],
-])('%s frees the lock of a hung call', async (id, call) => {
+])('%s frees the lock of a hung call', async (source, call) => {
   const { time, connect } = simulate()
   const work = vi.fn<typeof hang>(hang)
   const workNames = ['work', 'ask', 'charge', 'pay', 'readBalance', 'saveBatch', 'sellOne']
-  const code = `${readAsJavaScript(id)}\nreturn ${call};`
+  const code = `${readRecipeOrSnippet(source)}\nreturn ${call};`
   const scope = {
     ...Object.fromEntries(workNames.map((name) => [name, work])),
     connect,
@@ -61,9 +61,9 @@ test.each([
     Fastify: createServer,
     globalThis: {},
     redisGuard: () => ({ get: work }),
-    Redis: class {
-      exists = () => false
-    },
+    Redis: Object,
+    postgresGuard: () => ({ transaction: () => ({ rows: [{ cents: 100 }] }) }),
+    Pool: createPoolClass(),
   }
   void getOutcome(startReplica(code, scope))
   const listLocks = () => time.runUntilSettled(Array.fromAsync(connect().admin.list()))
@@ -82,7 +82,7 @@ test('a cache aborts a hung call, and both replicas have prices again', async ()
     .fn<(signal: AbortSignal) => Promise<number>>(async () => 7)
     .mockImplementationOnce(hang)
   const start = () =>
-    startReplica<'prices'>(readSnippet('cache-stampede'), {
+    startReplica<'prices'>(readRecipe('cache-stampede.ts'), {
       connect,
       createKeyv: () => cache,
       makePrices,

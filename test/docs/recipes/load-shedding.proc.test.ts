@@ -2,11 +2,11 @@
 
 import { afterAll, expect, test } from 'vitest'
 import { connect } from '../../../src/index.ts'
-import { RECIPE_SERVER, readSnippet } from '../../../tools/docs/pages.ts'
 import { Host } from '../../harness/helpers/host.ts'
 import { until } from '../../harness/helpers/until.ts'
 import { freePort } from '../../harness/servers/free-port.ts'
 import { RedisServer } from '../../harness/servers/redis.ts'
+import { readRecipe, replaceOnce, runRecipe } from './helpers/recipe.ts'
 
 const server = await RedisServer.start()
 const locks = connect(server.url, { ttl: '5m' })
@@ -15,7 +15,7 @@ afterAll(async () => {
   await server.end()
 })
 
-const RECIPE = readSnippet('load-shedding')
+const RECIPE = readRecipe('load-shedding.ts')
 const CALLER_COUNT = 500
 const MAX_WAITERS = 8
 
@@ -42,12 +42,15 @@ const STOCK_MODULE = `
 async function startReplica(name: string) {
   const port = await freePort()
   // No `wait` ends during a test, so only `maxWaiters` can refuse a caller.
-  const code = RECIPE.replace(RECIPE_SERVER, server.url).replace(`'2s'`, `'10m'`)
-  await new Host(name)
-    .writeFile('stock.mjs', STOCK_MODULE)
-    .writeFile('shop.mjs', `${code}\nserver.on('listening', () => console.log('listening'))`)
-    .start([process.execPath, 'shop.mjs'], { PORT: String(port) })
-    .waitForStdout('listening')
+  const code = replaceOnce(RECIPE, `'2s'`, `'10m'`)
+  await runRecipe(
+    new Host(name),
+    `${code}\nserver.on('listening', () => console.log('listening'))`,
+    {
+      app: STOCK_MODULE,
+      env: { HOLDFAST_URL: server.url, PORT: String(port) },
+    },
+  ).waitForStdout('listening')
   return async (item: string) => {
     const response = await fetch(`http://127.0.0.1:${port}/items/${item}/buy`, { method: 'POST' })
     const { status, headers } = response

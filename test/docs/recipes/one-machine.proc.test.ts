@@ -1,17 +1,16 @@
-/**
- * Runs the recipes for one machine as in the documents, in several processes that are killed in the
- * middle.
- */
+/** Runs the recipes for one machine in several processes that are killed in the middle. */
 
 import { once } from 'node:events'
 import { mkdirSync } from 'node:fs'
 import { createServer, type ServerResponse } from 'node:http'
 import type { AddressInfo } from 'node:net'
 import { expect, onTestFinished, test } from 'vitest'
-import { readSnippet } from '../../../tools/docs/pages.ts'
+import { connect } from '../../../src/index.ts'
+import { closeAfterTest } from '../../harness/helpers/cleanup.ts'
 import { Host, type Program } from '../../harness/helpers/host.ts'
 import { RUN_MULTIPLIER } from '../../harness/helpers/settings.ts'
 import { until } from '../../harness/helpers/until.ts'
+import { readRecipe, readRecipeSource } from './helpers/recipe.ts'
 
 const PROCESS_COUNT = 10
 const REFRESH_COUNT = 100 * RUN_MULTIPLIER
@@ -21,7 +20,7 @@ const KILL_EVERY = 10
 /** For a busy machine. The processes do everything one after the other. */
 const TIMEOUT_MS = 300_000 * RUN_MULTIPLIER
 
-const loginRecipe = readSnippet('token-refresh-cli')
+const loginRecipe = readRecipe('oauth-token-refresh-cli.ts')
 test(
   `one login token: ${PROCESS_COUNT} processes refresh it ${REFRESH_COUNT} times, once each time, also if they are killed`,
   { timeout: TIMEOUT_MS },
@@ -89,14 +88,14 @@ test(
       return { access: next, refresh: next }
     }`
     const driver = `
-    import { use } from './provider.mjs'
+    import { use } from './app.mjs'
     let token = readToken()
     while ((await use(token)) === 401) token = await newToken(token)
     await locks.close()`
     mkdirSync(`${host.home}/.my-tool`)
     host
       .writeFile('.my-tool/token.json', '{ "access": "1", "refresh": "1" }')
-      .writeFile('provider.mjs', client)
+      .writeFile('app.mjs', client)
       .writeFile('tool.mjs', loginRecipe + driver)
     function start(): void {
       programs.push(
@@ -118,7 +117,7 @@ test(
   },
 )
 
-const settingsRecipe = readSnippet('settings-file')
+const settingsRecipe = readRecipe('cli-file-locks.ts')
 test('one writer for a settings file: no change is lost, and nobody reads half a file', async () => {
   const host = new Host('laptop')
   const CHANGES = 100
@@ -145,15 +144,27 @@ test('one writer for a settings file: no change is lost, and nobody reads half a
   })
 })
 
-const checkoutRecipe = readSnippet('agent-commands').replaceAll('\\\n', '')
-const findLine = (text: string): string =>
-  checkoutRecipe.split('\n').find((line) => line.includes(text))!
+/** A checkout with the script for its agents. */
+const createCheckout = (): Host =>
+  new Host('laptop').writeScript('coding-agents.sh', readRecipeSource('coding-agents.sh'))
+
+test('several agents run the tests at once, and an installation waits for them', async () => {
+  const host = createCheckout().writeScript('node_modules/.bin/npm', 'echo "$@"; exec sleep 600')
+  const testers = [host.sh('./coding-agents.sh test'), host.sh('./coding-agents.sh test')]
+  for (const tester of testers) await tester.waitForStdout('test')
+  const installer = host.sh('./coding-agents.sh install')
+  const locks = closeAfterTest(connect(`file:${host.home}/.local/state/holdfast`))
+  const countWaiters = async () => (await locks.admin.inspect('my-app/packages'))?.waiterCount
+  await until(async () => (await countWaiters()) === 1, 'the installation in the queue')
+  expect(installer.stdout).toBe('')
+  for (const tester of testers) tester.kill('SIGTERM')
+  await installer.waitForStdout('install')
+})
 
 test('one dev server for several agents: the second one is told who has it', async () => {
-  const host = new Host('laptop')
-  const line = findLine('port:3000').replace('echo "npx vite"', './dev.sh')
-  const start = (): Program => host.start(['/bin/sh', '-c', line])
-  host.writeScript('dev.sh', 'echo serves "$@"; exec sleep 600')
+  const host = createCheckout()
+  const start = (): Program => host.sh('./coding-agents.sh dev')
+  host.writeScript('node_modules/.bin/vite', 'echo serves "$@"; exec sleep 600')
   const server = start()
   await server.waitForStdout('serves')
   const refused = await start().ended
@@ -162,20 +173,14 @@ test('one dev server for several agents: the second one is told who has it', asy
     stdout: '',
     stderr: expect.stringContaining('held by') as string,
   })
-  // As the recipe says, this ends a server that nobody needs any more.
-  expect((await host.sh('holdfast release port:3000 --url file: --request').ended).code).toBe(0)
+  expect((await host.sh('./coding-agents.sh stop-dev').ended).code).toBe(0)
   expect((await server.ended).stdout).toBe('serves --port 3000\n')
 })
 
 test('several agents in one checkout: each commit has the files of one agent', async () => {
-  const host = new Host('laptop')
+  const host = createCheckout()
   const [AGENTS, COMMITS] = [4, 3]
-  const commitLine = findLine('git commit')
-    // It takes as long to start as the rest.
-    .replace('npx ', '')
-    .replace('echo "git add a.ts"', 'git add $AGENT.$count')
-    .replace('echo "git commit"', 'git commit --quiet --message $AGENT.$count')
-  expect(commitLine).toContain('git add $AGENT.$count && git commit --quiet')
+  const commitLine = './coding-agents.sh commit $AGENT.$count $AGENT.$count'
   const identity = {
     GIT_AUTHOR_NAME: 'a',
     GIT_AUTHOR_EMAIL: 'a@b',
@@ -185,7 +190,7 @@ test('several agents in one checkout: each commit has the files of one agent', a
   expect((await host.start(['git', 'init', '--quiet']).ended).code).toBe(0)
   host.writeScript(
     'agent.sh',
-    `for count in $(seq ${COMMITS}); do export count; echo > $AGENT.$count; ${commitLine} || exit 1; done`,
+    `for count in $(seq ${COMMITS}); do echo > $AGENT.$count; ${commitLine} || exit 1; done`,
   )
   const agents = Array.from({ length: AGENTS }, (_, agent) =>
     host.start(['./agent.sh'], { ...identity, AGENT: String(agent) }),

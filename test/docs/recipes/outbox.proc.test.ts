@@ -3,13 +3,13 @@
 import { Pool } from 'pg'
 import { describe, expect, test } from 'vitest'
 import { connect } from '../../../src/index.ts'
-import { readSnippet } from '../../../tools/docs/pages.ts'
 import { closeAfterTest } from '../../harness/helpers/cleanup.ts'
 import { Host, type Program } from '../../harness/helpers/host.ts'
 import { until } from '../../harness/helpers/until.ts'
 import { DatabaseServer, POSTGRES } from '../../harness/servers/database.ts'
+import { readRecipe, readRecipeTable, replaceOnce, runRecipe } from './helpers/recipe.ts'
 
-const RECIPE = readSnippet('outbox-relay')
+const RECIPE = readRecipe('outbox.ts')
 
 /**
  * On the host `stalling`, message 2 hangs until SIGTERM, and ignores its signal. The timer keeps the
@@ -35,14 +35,14 @@ async function startService(leaderName: string, publishTimeoutMs = 600_000) {
   const server = closeAfterTest(await DatabaseServer.start(POSTGRES))
   const url = `postgres://test@127.0.0.1:${server.port}/postgres`
   const pool = closeAfterTest(new Pool({ connectionString: url }).on('error', () => {}))
-  await pool.query(readSnippet('outbox-table'))
+  await pool.query(readRecipeTable('outbox.ts'))
   const { admin } = closeAfterTest(connect(url))
   const inspect = () => admin.inspect('outbox', { kind: 'election' })
   const startReplica = (name: string): Program =>
-    new Host(name)
-      .writeFile('broker.mjs', BROKER)
-      .writeFile('outbox.mjs', RECIPE.replace('10_000', String(publishTimeoutMs)))
-      .start([process.execPath, 'outbox.mjs'], { DATABASE_URL: url })
+    runRecipe(new Host(name), replaceOnce(RECIPE, '10_000', String(publishTimeoutMs)), {
+      app: BROKER,
+      env: { DATABASE_URL: url },
+    })
   const leader = startReplica(leaderName)
   await until(async () => (await inspect())?.holders.length === 1, 'a leader')
   const follower = startReplica('follower')

@@ -1,12 +1,13 @@
-/** Runs the program that assigns shards on simulated time. recipes.proc.test.ts runs it on Redis. */
+/** Runs the program that assigns shards on simulated time. leaders.proc.test.ts runs it on Redis. */
 
 import assert from 'node:assert/strict'
 import { EventEmitter, once } from 'node:events'
-import { compileFunction } from 'node:vm'
 import { afterEach, expect, test } from 'vitest'
 import { connect, type ConnectOptions } from '../../../src/index.ts'
 import { type Backend, memoryBackend, simulatedTime } from '../../../src/testing/index.ts'
-import { readSnippet } from '../../../tools/docs/pages.ts'
+import { readRecipe } from './helpers/recipe.ts'
+import { SIMULATED_ENV } from './helpers/replica.ts'
+import { runModule } from './helpers/run-module.ts'
 
 const SHARD_COUNT = 12
 const TTL_MS = 30_000
@@ -15,10 +16,7 @@ const DRAIN_MS = 1500
 /** Enough to notice a change, drain a shard and acquire it elsewhere. */
 const REBALANCE_MS = 5000
 
-const body = readSnippet('shard-rebalancing').replaceAll(/^import .*$/gm, '')
-const runProgram = compileFunction(
-  `return async ({ connect, consume, sleep, process, console }) => {${body}\n}`,
-)() as (scope: object) => Promise<void>
+const RECIPE = readRecipe('sharding.ts')
 
 /** The shards that were started while another call of `consume` was still running. */
 const overlaps: number[] = []
@@ -60,12 +58,12 @@ class Worker {
   isPartitioned = false
   readonly #group: Group
   readonly #runtime
-  readonly #process = new EventEmitter()
+  readonly #process = Object.assign(new EventEmitter(), { env: SIMULATED_ENV })
 
   constructor(group: Group) {
     this.#group = group
     this.#runtime = group.time.runtime()
-    void runProgram({
+    void runModule(RECIPE, {
       connect: (_url: string, options: ConnectOptions) =>
         connect(this.#createLink(), { ...options, runtime: this.#runtime }),
       consume: this.#consume.bind(this),

@@ -5,8 +5,9 @@ import { beforeEach, describe, expect, test } from 'vitest'
 import { connect } from '../../../src/index.ts'
 import { readSnippet } from '../../../tools/docs/pages.ts'
 import { closeAfterFile } from '../../harness/helpers/cleanup.ts'
-import { Host } from '../../harness/helpers/host.ts'
+import { Host, type Program } from '../../harness/helpers/host.ts'
 import { RedisServer } from '../../harness/servers/redis.ts'
+import { readRecipeSource, replaceOnce } from './helpers/recipe.ts'
 import { revoke } from './helpers/replica.ts'
 
 const server = closeAfterFile(await RedisServer.start())
@@ -16,26 +17,28 @@ const database = closeAfterFile(new Redis(server.port))
 beforeEach(() => database.flushall())
 
 const podCommand = /command: (\[.*\])/.exec(readSnippet('leader-deployment'))![1]!
+const agentsScript = replaceOnce(
+  readRecipeSource('coding-agents.sh'),
+  'url=file:',
+  'url=$HOLDFAST_URL',
+)
+
+function startPod(script: string): Program {
+  const line = (JSON.parse(podCommand) as string[]).join(' ').replace(/ -- .*/, ' -- ./work.sh')
+  return new Host('one').writeScript('work.sh', script).sh(line, env)
+}
+
+function startAgent(script: string): Program {
+  return new Host('one')
+    .writeScript('node_modules/.bin/npm', script)
+    .writeScript('coding-agents.sh', agentsScript)
+    .sh('./coding-agents.sh install', env)
+}
 
 describe.each([
-  {
-    title: 'a leading pod',
-    line: (JSON.parse(podCommand) as string[]).join(' '),
-    name: 'scheduler',
-    kind: 'election',
-  },
-  {
-    title: 'a coding agent',
-    line: /holdfast run .*npm install.*/
-      .exec(readSnippet('agent-commands'))![0]
-      .replace(' --url file:', ''),
-    name: 'my-app/packages',
-    kind: 'lock',
-  },
-] as const)('$title', ({ line, name, kind }) => {
-  const start = (script: string) =>
-    new Host('one').writeScript('work.sh', script).sh(line.replace(/ -- .*/, ' -- ./work.sh'), env)
-
+  { title: 'a leading pod', start: startPod, name: 'scheduler', kind: 'election' },
+  { title: 'a coding agent', start: startAgent, name: 'my-app/packages', kind: 'lock' },
+] as const)('$title', ({ start, name, kind }) => {
   test('lets another process run after its command has failed', async () => {
     await start('echo fails; exit 3').waitForStdout('fails')
     const next = start('echo runs')
@@ -60,7 +63,7 @@ function isAlive(pid: number): boolean {
 }
 
 test("a pipeline that has lost its lease fails before it deploys, and keeps its rival's lock", async () => {
-  const steps = readSnippet('deploy-workflow').match(/holdfast (renew|release) .*/g)!
+  const steps = readRecipeSource('deploy-lock.yml').match(/holdfast (renew|release) .*/g)!
   const { token } = await operator.acquire('deploy', { detached: true, ttl: '1h' })
   await revoke(operator, 'deploy')
   const rival = await operator.acquire('deploy', { detached: true, ttl: '1h' })

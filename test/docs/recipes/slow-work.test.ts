@@ -10,9 +10,11 @@ import { memoryBackend, simulatedTime } from '../../../src/testing/index.ts'
 import { readSnippet } from '../../../tools/docs/pages.ts'
 import { closeAfterTest } from '../../harness/helpers/cleanup.ts'
 import { PRODUCTION_OPTIONS } from '../../harness/helpers/production-options.ts'
+import { readRecipe, readRecipeOrSnippet, readRecipeTable, replaceOnce } from './helpers/recipe.ts'
 import {
   CALLER_COUNT,
   callConcurrently,
+  createPoolClass,
   fail,
   getOutcome,
   revoke,
@@ -86,14 +88,14 @@ test('a nightly job is retried after it throws, and then runs once for ten minut
 })
 
 describe.each([
-  { title: 'a leader', id: 'leader-callbacks', name: 'scheduler' },
-  { title: 'a leader that reports its role', id: 'leader-or-follower', name: 'scheduler' },
-  { title: 'the owner of a fixed shard', id: 'fixed-shard', name: 'shard:0' },
-])('$title', ({ id, name }) => {
+  { title: 'a leader', source: 'leader-callbacks', name: 'scheduler' },
+  { title: 'a leader that reports its role', source: 'leader-or-follower', name: 'scheduler' },
+  { title: 'the owner of a fixed shard', source: 'sharding-fixed.ts', name: 'shard:0' },
+])('$title', ({ source, name }) => {
   function start(service: Service, host: string, isBroken = () => false): Promise<unknown> {
     const work = (signal: AbortSignal) => service.work(60 * MINUTE_MS, signal)
     let term: AbortController
-    return service.start(readSnippet(id), {
+    return service.start(readRecipeOrSnippet(source), {
       hostname: () => host,
       consume: (_shard: number, { signal }: Context) => (isBroken() ? fail() : work(signal)),
       scheduler: {
@@ -133,7 +135,7 @@ test.each([12, 200])(
   '%i shards keep running for minutes, and only a lost one restarts',
   async (count) => {
     const service = new Service()
-    void service.startTwo(readSnippet('shard-rebalancing').replace('= 12', `= ${count}`), {
+    void service.startTwo(replaceOnce(readRecipe('sharding.ts'), '= 12', `= ${count}`), {
       sleep: (ms: number) => service.sleep(ms),
       consume: (_shard: number, { signal }: Context) => service.work(60 * MINUTE_MS, signal),
     })
@@ -178,7 +180,7 @@ test("with the recipe's own options, a user's request outlasts a crashed replica
   await service.settle(service.connect({ runtime }).acquire('user:ada'))
   runtime.kill()
   const response = { writeHead: () => response, end: vi.fn<(body: string) => void>() }
-  await service.start(readSnippet('one-request-per-user'), {
+  await service.start(readRecipe('one-request-per-user.ts'), {
     connect: (_redis: unknown, options: ConnectOptions) => service.connect(options),
     httpStatus,
     LeaseLostError,
@@ -195,7 +197,7 @@ test("with the recipe's own options, a user's request outlasts a crashed replica
 
 describe('an import', () => {
   const start = (service: Service) =>
-    service.startTwo<'importAll'>(readSnippet('renew-on-progress'), {
+    service.startTwo<'importAll'>(readRecipe('renew-on-progress.ts'), {
       saveBatch: (ms: number) => (ms ? service.work(ms) : fail()),
     })
 
@@ -228,7 +230,7 @@ describe('a cache', () => {
     const makePrices = vi
       .fn<() => Promise<string>>(async () => 'new')
       .mockImplementationOnce(() => service.sleep(90_000).then(() => 'old'))
-    const [a, b] = await service.startTwo<'prices'>(readSnippet('cache-stampede'), {
+    const [a, b] = await service.startTwo<'prices'>(readRecipe('cache-stampede.ts'), {
       createKeyv: () => Object.assign(cache, { on() {} }),
       makePrices,
     })
@@ -243,7 +245,7 @@ describe('a cache', () => {
 })
 
 describe('an optional lock', () => {
-  const recipe = readSnippet('fail-open')
+  const recipe = readRecipe('fail-open.ts')
 
   test('does not fail open under overload', async () => {
     const service = new Service()
@@ -275,7 +277,7 @@ describe("a tenant's jobs", () => {
   /** Passes one job to the processor of a new worker. under-load.proc.test.ts uses BullMQ itself. */
   const runJob = (service: Service, ms: number): Promise<unknown> =>
     new Promise((resolve) => {
-      void service.start(readSnippet('bullmq-tenants'), {
+      void service.start(readRecipe('bullmq-tenants.ts'), {
         send: (_job: unknown, signal?: AbortSignal) => service.work(ms, signal),
         Worker: function (_queue: string, processJob: (job: object) => Promise<unknown>) {
           resolve(processJob({ data: { tenant: 'ada' } }))
@@ -305,7 +307,7 @@ describe("a tenant's jobs", () => {
 describe('an OAuth refresh that takes 90 seconds', () => {
   function start(service: Service) {
     let stored = '{ "access": "old" }'
-    return service.startTwo<'newToken'>(readSnippet('token-refresh-cli'), {
+    return service.startTwo<'newToken'>(readRecipe('oauth-token-refresh-cli.ts'), {
       homedir: String,
       join: String,
       readFileSync: () => stored,
@@ -344,7 +346,7 @@ describe('an OAuth refresh on a server that takes 90 seconds', () => {
   async function start() {
     const service = new Service()
     const database = closeAfterTest(new DatabaseSync(':memory:'))
-    database.exec(`CREATE TABLE logins (id, access, refresh);
+    database.exec(`${readRecipeTable('oauth-token-refresh-server.ts')}
       INSERT INTO logins VALUES ('ada', 'old', 'first')`)
     async function query(text: string, values: string[]) {
       // SQLite takes `$1` for a name.
@@ -353,8 +355,8 @@ describe('an OAuth refresh on a server that takes 90 seconds', () => {
       return { rows, rowCount: database.prepare('SELECT changes() AS count').get()!['count'] }
     }
     const [a, b] = await service.startTwo<'readLogin' | 'refreshLogin'>(
-      readSnippet('token-refresh-server'),
-      { pool: { query }, refresh: () => service.work(90_000).then(() => rotated) },
+      readRecipe('oauth-token-refresh-server.ts'),
+      { Pool: createPoolClass(query), refresh: () => service.work(90_000).then(() => rotated) },
     )
     return { service, database, a, b }
   }

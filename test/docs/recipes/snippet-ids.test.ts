@@ -17,7 +17,9 @@ test('each ID is in kebab case, and belongs to one block', () => {
 test('a test names the ID of each block that is tagged `hosts`', () => {
   const sources = globSync('test/**/*.ts')
     .map(readPage)
-    .filter((source) => /\b(?:readSnippet|findSnippet|readAsJavaScript)\b/.test(source))
+    .filter((source) =>
+      /\b(?:readSnippet|findSnippet|readAsJavaScript|readRecipeOrSnippet)\b/.test(source),
+    )
   const untested = blocks.filter(
     ({ id, isMultiHost }) =>
       isMultiHost && !(id && sources.some((source) => source.includes(`'${id}'`))),

@@ -3,15 +3,15 @@
 import { Redis } from 'ioredis'
 import { Pool } from 'pg'
 import { describe, expect, test } from 'vitest'
-import { RECIPE_SERVER, readSnippet } from '../../../tools/docs/pages.ts'
 import { closeAfterTest } from '../../harness/helpers/cleanup.ts'
 import { Host, type Program } from '../../harness/helpers/host.ts'
 import { DatabaseServer, POSTGRES } from '../../harness/servers/database.ts'
 import { RedisServer } from '../../harness/servers/redis.ts'
+import { readRecipe, readRecipeTable, replaceOnce, runRecipe } from './helpers/recipe.ts'
 
-const TRANSFER = readSnippet('account-transfer')
-const ON_POSTGRES = readSnippet('balances-postgres')
-const ON_REDIS = readSnippet('balances-redis')
+const TRANSFER = replaceOnce(readRecipe('transfer.ts'), './transfer-postgres.ts', './balances.mjs')
+const ON_POSTGRES = readRecipe('transfer-postgres.ts')
+const ON_REDIS = readRecipe('transfer-redis.ts')
 
 /** The paused transfer goes from `a` to `b`, while the other replicas move money from `b` to `c`. */
 const IDS = ['a', 'b', 'c', '0', '1', '2', '3', '4', '5', '6', '7']
@@ -63,21 +63,20 @@ const HEALTHY_REPLICA = `
   await report([overtaking, ...others])`
 
 interface Store {
-  readonly env?: NodeJS.ProcessEnv
+  readonly env: NodeJS.ProcessEnv
   /** In the order of `IDS`. */
   readonly readBalances: () => Promise<number[]>
 }
 
 async function openPostgres(): Promise<Store> {
   const { port } = closeAfterTest(await DatabaseServer.start(POSTGRES))
-  const pool = closeAfterTest(
-    new Pool({ host: '127.0.0.1', port, user: 'test', database: 'postgres' }).on('error', () => {}),
-  )
-  await pool.query('CREATE TABLE accounts (id text PRIMARY KEY, cents integer)')
+  const url = `postgres://test@127.0.0.1:${port}/postgres`
+  const pool = closeAfterTest(new Pool({ connectionString: url }).on('error', () => {}))
+  await pool.query(readRecipeTable('transfer-postgres.ts'))
   await pool.query('INSERT INTO accounts SELECT unnest($1::text[]), $2', [IDS, INITIAL_CENTS])
   const select = 'SELECT cents FROM accounts ORDER BY array_position($1, id)'
   return {
-    env: { PGHOST: '127.0.0.1', PGPORT: String(port), PGUSER: 'test', PGDATABASE: 'postgres' },
+    env: { DATABASE_URL: url },
     readBalances: async () =>
       (await pool.query<{ cents: number }>(select, [IDS])).rows.map(({ cents }) => cents),
   }
@@ -87,7 +86,7 @@ async function openRedis(url: string): Promise<Store> {
   const redis = closeAfterTest(new Redis(url))
   const keys = IDS.map((id) => `account:${id}`)
   for (const key of keys) await redis.set(key, INITIAL_CENTS)
-  return { readBalances: async () => (await redis.mget(keys)).map(Number) }
+  return { env: { REDIS_URL: url }, readBalances: async () => (await redis.mget(keys)).map(Number) }
 }
 
 async function readOutcomes(replica: Program): Promise<string[]> {
@@ -107,18 +106,15 @@ describe.each([
   async function deploy(balancesCode: string) {
     const { url } = closeAfterTest(await RedisServer.start())
     const { env, readBalances } = await open(url)
-    const start = (main: string, ttl = '1m'): Program =>
-      new Host('replica')
+    function start(main: string, ttl = '1m'): Program {
+      const host = new Host('replica')
         // A busy machine must not make a healthy replica time out.
-        .writeFile(
-          'transfer.mjs',
-          TRANSFER.replace(RECIPE_SERVER, url).replace("wait: '20s'", `ttl: '${ttl}'`),
-        )
+        .writeFile('transfer.mjs', replaceOnce(TRANSFER, "wait: '20s'", `ttl: '${ttl}'`))
         .writeFile('balances.mjs', PAUSING_BALANCES)
-        .writeFile('store.mjs', balancesCode.replace(RECIPE_SERVER, url))
-        .writeFile('fraud.mjs', 'export const checkForFraud = () => {}')
-        .writeFile('main.mjs', PRELUDE + main)
-        .start([process.execPath, 'main.mjs'], env)
+        .writeFile('store.mjs', balancesCode)
+      const app = 'export const checkForFraud = () => {}'
+      return runRecipe(host, PRELUDE + main, { app, env: { ...env, HOLDFAST_URL: url } })
+    }
     return { start, readBalances }
   }
 
@@ -142,7 +138,8 @@ describe.each([
   })
 
   test('without the guard, the same transfers create money', async () => {
-    const { balances } = await runTransfers(guarded.replace(/.*'holdfast\/fencing'/, UNGUARDED))
+    const [guardImport] = /.*'holdfast\/fencing'/.exec(guarded)!
+    const { balances } = await runTransfers(replaceOnce(guarded, guardImport, UNGUARDED))
     expect(sum(balances)).toBeGreaterThan(TOTAL_CENTS)
   })
 

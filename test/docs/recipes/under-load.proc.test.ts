@@ -17,16 +17,17 @@ import { Redis } from 'ioredis'
 import { beforeEach, describe, expect, onTestFinished, test, vi } from 'vitest'
 import { redisGuard } from '../../../src/fencing/index.ts'
 import { connect, httpStatus, LeaseLostError } from '../../../src/index.ts'
-import { RECIPE_SERVER, readSnippet } from '../../../tools/docs/pages.ts'
+import { RECIPE_SERVER } from '../../../tools/docs/pages.ts'
 import { closeAfterFile, closeAfterTest } from '../../harness/helpers/cleanup.ts'
 import { Host } from '../../harness/helpers/host.ts'
 import { PRODUCTION_OPTIONS } from '../../harness/helpers/production-options.ts'
 import { RedisServer } from '../../harness/servers/redis.ts'
+import { readRecipe, readRecipeOrSnippet, readRecipeTable, replaceOnce } from './helpers/recipe.ts'
 import {
   CALLER_COUNT,
   callConcurrently,
+  createPoolClass,
   fail,
-  getOutcome,
   revoke,
   startReplica,
 } from './helpers/replica.ts'
@@ -41,19 +42,23 @@ const connectReplica = (target: string | Redis) =>
   closeAfterTest(connect(target, { ...PRODUCTION_OPTIONS, wait: '4m' }))
 const openRedis = (): Redis => closeAfterTest(new Redis(server.port))
 
-const start = <Name extends string = never>(snippetId: string, scope: object) =>
-  startReplica<Name>(readSnippet(snippetId).replaceAll(RECIPE_SERVER, server.url), {
-    connect: connectReplica,
-    httpStatus,
-    LeaseLostError,
-    Redis: function () {
-      return openRedis()
+const start = <Name extends string = never>(source: string, scope: object) =>
+  startReplica<Name>(
+    readRecipeOrSnippet(source).replaceAll(RECIPE_SERVER, server.url),
+    {
+      connect: connectReplica,
+      httpStatus,
+      LeaseLostError,
+      Redis: function () {
+        return openRedis()
+      },
+      ...scope,
     },
-    ...scope,
-  })
+    { HOLDFAST_URL: server.url, REDIS_URL: server.url },
+  )
 
-const startTwo = <Name extends string = never>(snippetId: string, scope: object = {}) =>
-  Promise.all([start<Name>(snippetId, scope), start<Name>(snippetId, scope)])
+const startTwo = <Name extends string = never>(source: string, scope: object = {}) =>
+  Promise.all([start<Name>(source, scope), start<Name>(source, scope)])
 
 /** Serves a recipe's handler on a loopback port, and returns the URL. */
 async function serve(handle: RequestListener): Promise<string> {
@@ -65,7 +70,7 @@ async function serve(handle: RequestListener): Promise<string> {
 
 describe('a cache', () => {
   const startCaches = (makePrices: () => Promise<unknown>) =>
-    startTwo<'prices'>('cache-stampede', {
+    startTwo<'prices'>('cache-stampede.ts', {
       createKeyv: (url: string) => closeAfterTest(createKeyv(url)),
       makePrices,
     })
@@ -87,7 +92,7 @@ describe('a cache', () => {
 
   test('survives the loss of its connection', async () => {
     const own = closeAfterTest(await RedisServer.start())
-    const { prices } = await start<'prices'>('cache-stampede', {
+    const { prices } = await start<'prices'>('cache-stampede.ts', {
       createKeyv: () => closeAfterTest(createKeyv(own.url)),
       makePrices: async () => 7,
     })
@@ -125,50 +130,10 @@ test('a concurrency limit holds while some calls throw', async () => {
   })
 })
 
-describe('a payment', () => {
-  const snippetId = 'idempotent-payment'
-
-  test.each([1, 250])(
-    'is made once for each of %i invoices, after a failed attempt',
-    async (count) => {
-      const charge = vi.fn<() => Promise<void>>().mockImplementationOnce(fail)
-      // The recipe is a script. Here, its runs share the connections of two replicas.
-      const replicas = [connectReplica(server.url), connectReplica(server.url)]
-      const outcomes = await callConcurrently(replicas, (locks, index) =>
-        start(snippetId, {
-          charge,
-          process: { argv: ['', '', Math.floor(index / 2) % count] },
-          connect: () => ({ run: locks.run.bind(locks), close() {} }),
-          Redis: function () {
-            return {
-              exists: database.exists.bind(database),
-              set: database.set.bind(database),
-              disconnect() {},
-            }
-          },
-        }).then(() => 'paid'),
-      )
-      expect(outcomes).toEqual({ broken: 1, paid: CALLER_COUNT - 1 })
-      expect(charge).toHaveBeenCalledTimes(count + 1)
-    },
-  )
-
-  test('is repeated with the same idempotency key after a lost lease', async () => {
-    const keys: string[] = []
-    async function charge({ idempotencyKey }: { idempotencyKey: string }): Promise<void> {
-      if (keys.push(idempotencyKey) > 1) return
-      await revoke(operator, 'invoice:42')
-      await start(snippetId, { charge })
-    }
-    await getOutcome(start(snippetId, { charge }))
-    expect(keys).toEqual(['invoice:42', 'invoice:42'])
-  })
-})
-
 describe('one request at a time', () => {
   const startServer = (createGuard: (redis: Redis) => object = redisGuard) =>
     new Promise<string>((resolve) => {
-      void start('one-request-per-user', {
+      void start('one-request-per-user.ts', {
         redisGuard: createGuard,
         createServer: (handle: RequestListener) => ({
           listening: true,
@@ -211,7 +176,7 @@ describe('one request at a time', () => {
 describe('a reservation', () => {
   async function startShop(orders: object = {}) {
     const app = Object.assign(express().set('env', 'test'), { listen: () => ({ listening: true }) })
-    await start('seat-reservation', {
+    await start('reservation.ts', {
       express: Object.assign(() => app, { json: express.json }),
       isSold: (seat: string) => database.exists(`sold:${seat}`),
       sellIfUnsold: (seat: string) => database.set(`sold:${seat}`, 'yes', 'NX'),
@@ -250,7 +215,7 @@ describe('a reservation', () => {
 
 describe('a workflow', () => {
   const startWith = (redis: Redis) =>
-    start<'acquireFor'>('workflow-id', {
+    start<'acquireFor'>('workflow-id.ts', {
       connect: () => connectReplica(server.url),
       Redis: function () {
         return redis
@@ -259,7 +224,7 @@ describe('a workflow', () => {
 
   test.each([1, 250])('is the only holder of each of %i names', async (count) => {
     const outcomes = await callConcurrently(
-      await startTwo<'acquireFor'>('workflow-id'),
+      await startTwo<'acquireFor'>('workflow-id.ts'),
       ({ acquireFor }, index) => acquireFor(`site:${Math.floor(index / 2) % count}`, index),
     )
     expect(outcomes).toEqual({ true: count, false: CALLER_COUNT - count })
@@ -300,7 +265,7 @@ test.each([1, 250])(
 
 test('an optional lock fails open for every caller, on a hot name and on many names', async () => {
   const dying = closeAfterTest(await RedisServer.start())
-  const replicas = await startTwo<'withOptionalLock'>('fail-open', {
+  const replicas = await startTwo<'withOptionalLock'>('fail-open.ts', {
     connect: () => connectReplica(dying.url),
   })
   for (const [index, { withOptionalLock }] of replicas.entries())
@@ -319,7 +284,7 @@ test.each([1, 250])(
     const busy = new Set<number>()
     const queue = new Queue('mail', { connection: { url: server.url } })
     onTestFinished(() => queue.close())
-    await startTwo('bullmq-tenants', {
+    await startTwo('bullmq-tenants.ts', {
       Worker: function (...args: ConstructorParameters<typeof Worker>) {
         const worker = new Worker(...args)
         onTestFinished(() => worker.close())
@@ -347,11 +312,11 @@ test.each([1, 250])(
 )
 
 describe('a CLI tool', () => {
-  async function startTool<Name extends string>(snippetId: string, scope: object = {}) {
+  async function startTool<Name extends string>(source: string, scope: object = {}) {
     const { home } = new Host('laptop')
     const directory = join(home, '.my-tool')
     mkdirSync(directory)
-    const instances = await startTwo<Name>(snippetId, {
+    const instances = await startTwo<Name>(source, {
       existsSync,
       readFileSync,
       renameSync,
@@ -365,7 +330,7 @@ describe('a CLI tool', () => {
   }
 
   test('keeps every change of its settings, also an async one, but none that throws', async () => {
-    const { instances, directory } = await startTool<'changeSettings'>('settings-file')
+    const { instances, directory } = await startTool<'changeSettings'>('cli-file-locks.ts')
     const outcomes = await callConcurrently(instances, ({ changeSettings }, index) =>
       changeSettings((settings: Record<number, boolean>) => {
         if (index >= 250) return nextTurn().then(() => (settings[index] = true))
@@ -383,7 +348,9 @@ describe('a CLI tool', () => {
     const refresh = vi
       .fn<() => Promise<object>>(async () => ({ access: 'new' }))
       .mockImplementationOnce(fail)
-    const { instances, directory } = await startTool<'newToken'>('token-refresh-cli', { refresh })
+    const { instances, directory } = await startTool<'newToken'>('oauth-token-refresh-cli.ts', {
+      refresh,
+    })
     writeFileSync(join(directory, 'token.json'), '{ "access": "old" }')
     const outcomes = await callConcurrently(instances, async ({ newToken }) =>
       JSON.stringify(await newToken({ access: 'old' })),
@@ -395,7 +362,7 @@ describe('a CLI tool', () => {
 
 test('a service refreshes each login once, after a failed attempt', async () => {
   const postgres = closeAfterTest(new PGlite())
-  await postgres.exec(`CREATE TABLE logins (id text PRIMARY KEY, access text, refresh text);
+  await postgres.exec(`${readRecipeTable('oauth-token-refresh-server.ts')}
     INSERT INTO logins VALUES ('ada', 'old', 'a'), ('bob', 'old', 'b')`)
   async function query(text: string, values: string[]) {
     const { rows, affectedRows } = await postgres.query(text, values)
@@ -405,8 +372,8 @@ test('a service refreshes each login once, after a failed attempt', async () => 
     .fn<(token: string) => Promise<object>>(async (token) => ({ access: token, refresh: 'next' }))
     .mockImplementationOnce(fail)
   // The test's client has a longer `wait`, for busy machines.
-  const recipe = readSnippet('token-refresh-server').replace(`wait: '30s', `, '')
-  const scope = { connect: () => connectReplica(server.url), pool: { query }, refresh }
+  const recipe = replaceOnce(readRecipe('oauth-token-refresh-server.ts'), `wait: '30s', `, '')
+  const scope = { connect: () => connectReplica(server.url), Pool: createPoolClass(query), refresh }
   const replicas = await Promise.all([1, 2].map(() => startReplica<'refreshLogin'>(recipe, scope)))
   const outcomes = await callConcurrently(replicas, async ({ refreshLogin }, index) => {
     const [id, access] = index % 4 < 2 ? ['ada', 'a'] : ['bob', 'b']

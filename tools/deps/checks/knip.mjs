@@ -21,7 +21,7 @@ export default {
         'bench/{jobs,recovery}/replica.ts',
         'examples/*.ts',
         'examples/demo/deposit.ts',
-        'examples/workers/*.ts',
+        'examples/{recipes,workers}/*.ts',
         'examples/orders-api/main.ts',
         'test/**/*.test.ts',
         'test/{cli,ui}/screens.ts',

@@ -6,10 +6,22 @@ import { runModule } from './run-module.ts'
 
 export const CALLER_COUNT = 500
 
+/** Recipes refuse to start without these. The test's scope replaces the clients that get them. */
+export const SIMULATED_ENV = {
+  HOLDFAST_URL: 'simulated:',
+  REDIS_URL: 'simulated:',
+  DATABASE_URL: 'simulated:',
+}
+
 /** Runs a recipe with a `process` and a `console` of its own. */
-export function startReplica<Name extends string = never>(code: string, scope: object) {
+export function startReplica<Name extends string = never>(
+  code: string,
+  scope: object,
+  env: NodeJS.ProcessEnv = SIMULATED_ENV,
+) {
+  const argv = ['node', 'main.mjs', '42']
   return runModule<Name>(code, {
-    process: Object.assign(new EventEmitter(), { env: { SHARD: '0' }, argv: [] }),
+    process: Object.assign(new EventEmitter(), { env: { SHARD: '0', ...env }, argv }),
     console: { log() {}, warn() {}, error() {} },
     ...scope,
   })
@@ -39,3 +51,11 @@ export async function revoke(operator: Locks, name: string, options?: QueueOptio
 }
 
 export const fail = (): Promise<never> => Promise.reject(new Error('broken'))
+
+/** Stands in for the `Pool` of `pg`. */
+export const createPoolClass = (query?: (text: string, values: string[]) => Promise<unknown>) =>
+  class {
+    readonly query = query
+    on() {}
+    end() {}
+  }
