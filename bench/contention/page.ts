@@ -1,5 +1,6 @@
 /** Formats the results of the contention benchmark, and writes them into the documentation. */
 
+import { writeHeadlines } from '../headline.ts'
 import {
   formatCell,
   formatHead,
@@ -12,7 +13,6 @@ import {
 } from '../lib/page.ts'
 import { TITLES } from '../lib/plot.ts'
 import { type ContentionResult, getMedians } from './results.ts'
-import { formatSummaries } from './summary.ts'
 
 /** The published results. They let a later run replace those of a single server. */
 const RESULTS = new URL('../results/contention.json', import.meta.url)
@@ -50,6 +50,5 @@ export function writeContentionPage(measured: readonly ContentionResult[]): void
   )
   const generated = [formatContentionTable(results), methods.join('\n')]
   updatePage('contention --write', () => generated.join('\n\n'))
-  for (const [path, summary] of Object.entries(formatSummaries(results)))
-    updatePage('contention --write', () => summary, path)
+  writeHeadlines()
 }

@@ -28,6 +28,7 @@ import { existsSync, readFileSync, writeFileSync } from 'node:fs'
 import { availableParallelism } from 'node:os'
 import { parseScriptArgs } from '../../test/harness/processes/parse-script-args.ts'
 import { installPackages } from '../../tools/packages.mjs'
+import { writeHeadlines } from '../headline.ts'
 import { exitOnSignals, refuse } from '../lib/arguments.ts'
 import { PERFORMANCE_PAGE, updatePage } from '../lib/page.ts'
 import { findSyncguardVersion, readPinnedVersions } from '../peers/shared/packages.ts'
@@ -259,4 +260,5 @@ function publish(row: Row): void {
   writeFileSync(RESULTS, `${JSON.stringify(rows, undefined, 2)}\n`)
   updatePage('recovery --write', () => formatTables(rows, getTitle), 'bench/recovery/README.md')
   updatePage('recovery --write', () => formatOverview(rows), PERFORMANCE_PAGE)
+  writeHeadlines()
 }

@@ -244,7 +244,7 @@ function formatConditions(rows: readonly Row[]): string {
   return `${method}. ${formatSource(`recovery ${rows[0]!.backend}`, [environments.join('; and with ')])}`
 }
 
-function formatStall({ stallMs, hasRecovered }: Stall): string {
+export function formatStall({ stallMs, hasRecovered }: Stall): string {
   return `${hasRecovered ? '' : '≥ '}${formatSeconds(stallMs)}`
 }
 

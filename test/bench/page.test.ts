@@ -4,7 +4,7 @@ import { readFileSync } from 'node:fs'
 import { expect, test } from 'vitest'
 import { formatContentionTable } from '../../bench/contention/page.ts'
 import type { ContentionResult } from '../../bench/contention/results.ts'
-import { formatSummaries } from '../../bench/contention/summary.ts'
+import { formatHeadlines } from '../../bench/headline.ts'
 import { formatCell } from '../../bench/lib/page.ts'
 import { formatServiceSections, formatSustainedLoads } from '../../bench/service/page.ts'
 import { drawRedisPlot, drawServicePlot } from '../../bench/service/plot.ts'
@@ -56,10 +56,10 @@ test('the tables and the plots show the published results', () => {
     )
 })
 
-test.each(Object.entries(formatSummaries(results)))(
-  '%s has the summary of the published results; npm run bench -- pages writes it',
-  (path, summary) => {
-    expect(readFileSync(path, 'utf8')).toContain(summary)
+test.each(formatHeadlines())(
+  '%s has the headline figures of the published results; npm run bench -- pages writes it',
+  (path, table) => {
+    expect(readFileSync(path, 'utf8')).toContain(table)
   },
 )
 

@@ -255,11 +255,14 @@ describe('the documents', () => {
   })
 
   test('are all in the index', () => {
-    const listed = [
-      ...readLinks('docs/README.md'),
-      ...readLinks('docs/recipes.md').filter(({ path }) => path.startsWith('docs/recipes/')),
-    ].map(({ path }) => path)
+    const listed = readLinks('docs/README.md').map(({ path }) => path)
     expect(pages.filter((page) => page !== 'docs/README.md' && !listed.includes(page))).toEqual([])
+  })
+
+  test("are all in the README's table", () => {
+    const listed = readLinks('README.md').map(({ path }) => path)
+    const guides = globSync(['docs/*.md', 'docs/backends/*.md'])
+    expect(guides.filter((page) => !listed.includes(page))).toEqual([])
   })
 
   test('say that no format has changed. The first change needs a table in docs/production.md: the formats of each version', () => {
