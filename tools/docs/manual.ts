@@ -25,14 +25,6 @@ const END_MARKER = '<!-- npm run generate writes everything above this line -->'
 /** Shared options. The handwritten part of docs/cli.md says which commands accept them. */
 const SHARED_OPTIONS: ReadonlySet<string> = new Set(['url', 'json', 'help'])
 
-/** A guide explains these commands, so the page has only the first paragraph of their help. */
-const SUMMARIZED_COMMANDS: ReadonlySet<string> = new Set([
-  'job pause',
-  'job resume',
-  'job trigger',
-  'ls',
-])
-
 type OptionEntry = readonly [name: string, option: OptionSpec]
 
 const COMMAND_ENTRIES: readonly (readonly [string, CliCommand])[] = Object.entries(COMMANDS)
@@ -62,15 +54,12 @@ function generateCliPage(): string {
 
 function formatCommand(name: string, command: CliCommand): string[] {
   const { description, options, inherited, examples } = omitInherited(command)
-  const paragraphs = description.map(formatInlineCode)
   const inheritedFlags = inherited.map(([option]) => `\`--${option}\``).join(', ')
   return [
     `## holdfast ${name}`,
     `\`holdfast ${name} ${formatSynopsis(command)}\``,
     examples.map(({ text, line }) => `- ${text}: \`${line}\``).join('\n'),
-    ...(SUMMARIZED_COMMANDS.has(name)
-      ? [`${paragraphs[0]} See \`--help\` for details.`]
-      : paragraphs),
+    ...description.map(formatInlineCode),
     ...(options.length > 0 ? [formatOptionTable(options)] : []),
     ...(inherited.every(([option]) => SHARED_OPTIONS.has(option))
       ? []
@@ -176,8 +165,8 @@ export function generateManPage(): string {
     escapeRoff(
       'holdfast runs commands under a lock, and serves waiters in FIFO order. If a holder ' +
         'crashes, its lease expires and the next waiter acquires the lock. Each grant has an ' +
-        'increasing fencing token, which lets a resource reject a stale holder. By default, ' +
-        'locks are local to the current user and machine. For a distributed lock, use --url.',
+        'increasing fencing token, which lets a resource reject a stale holder. Name the ' +
+        'server with --url or HOLDFAST_URL. With the URL file:, locks cover only this machine.',
     ),
     ...COMMAND_ENTRIES.flatMap(([name, command]) => formatManSection(name, command)),
     '.SH STATUSES',
