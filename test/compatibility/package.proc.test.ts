@@ -3,6 +3,7 @@
 import { execFileSync, spawnSync } from 'node:child_process'
 import {
   cpSync,
+  globSync,
   mkdirSync,
   mkdtempSync,
   readFileSync,
@@ -204,13 +205,14 @@ test('the package holds what users need, and nothing else', () => {
     'man',
     'package.json',
   ])
-  expect(files.filter((file) => /\.tsbuildinfo$|\.d\.ts\.map$|(?<!\.d)\.ts$/.test(file))).toEqual(
-    [],
-  )
+  const recipes = globSync('examples/recipes/*')
+  const sources = files.filter((file) => /\.tsbuildinfo$|\.d\.ts\.map$|(?<!\.d)\.ts$/.test(file))
+  expect(sources.filter((file) => !recipes.includes(file))).toEqual([])
   expect(files.filter((file) => /verify|robustness|harness\//.test(file))).toEqual([])
   expect(files.filter((file) => file.startsWith('examples/')).sort()).toEqual([
     'examples/monitoring/alerts.yml',
     'examples/monitoring/grafana.json',
+    ...recipes.sort(),
   ])
 })
 
@@ -240,7 +242,7 @@ test('the package has each English guide and reference page that its pages link 
   const targets = packed.files
     .filter((file) => file.endsWith('.md'))
     .flatMap((page) => readLinks(page).map(({ path }) => path))
-    .filter((path) => /^docs\/(?!zh\/|releasing).*\.md$/.test(path))
+    .filter((path) => /^docs\/(?!zh\/).*\.md$/.test(path))
   expect(targets).toContainEqual(expect.stringMatching(/^docs\/api\//))
   expect(targets.filter((path) => !packed.files.includes(path))).toEqual([])
 })
