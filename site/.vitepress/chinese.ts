@@ -6,14 +6,13 @@
 import { readFileSync } from 'node:fs'
 import { join } from 'node:path'
 import type { DefaultTheme, LocaleConfig } from 'vitepress'
-import { readRecipeMenu } from './recipes.ts'
 
 const PAGES = [
   'README',
   'getting-started',
   'locking',
-  'fencing-tokens',
-  'choosing-a-backend',
+  'fencing',
+  'backends/README',
   'backends/redis',
   'backends/etcd',
   'comparison',
@@ -25,8 +24,7 @@ const PAGES = [
 export function chinese(folder: string): LocaleConfig<DefaultTheme.Config> {
   const translated = PAGES.map((page) => ({
     text: /^# (.+)$/m.exec(readFileSync(join(folder, `${page}.md`), 'utf8'))![1]!,
-    link: page === 'README' ? '/zh/what-is-holdfast' : `/zh/${page}`,
-    ...(page === 'recipes' && { items: readRecipeMenu(folder, '/zh/'), collapsed: true }),
+    link: page === 'README' ? '/zh/what-is-holdfast' : `/zh/${page.replace('README', '')}`,
   }))
   const english = [
     { text: '全部文档', link: '/documents' },

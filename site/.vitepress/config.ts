@@ -7,7 +7,6 @@ import { LOGO_DATA_URL } from '../../src/ui/icon.ts'
 import { toAnchor } from '../../tools/docs/pages.ts'
 import { REFERENCE_PAGES } from '../reference/pages.ts'
 import { chinese } from './chinese.ts'
-import { readRecipeMenu } from './recipes.ts'
 
 const ROOT = join(import.meta.dirname, '../..')
 const repository = process.env['GITHUB_REPOSITORY']
@@ -18,13 +17,12 @@ const WIDE_PAGES = new Set([
   'bench/faults/index.md',
   'bench/recovery/index.md',
   'bench/speed.md',
-  'benchmarks.md',
-  'choosing-a-backend.md',
+  'backends/index.md',
+  'performance.md',
   'verification.md',
 ])
 /** The files of the pages for maintainers, which the search leaves out. */
-const MAINTAINER_FILES =
-  /^(?:bench|src|test|tools)\/|^(?:CONTRIBUTING|docs\/architecture|docs\/releasing)\.md$/
+const MAINTAINER_FILES = /^(?:bench|src|test|tools)\/|^(?:CONTRIBUTING|docs\/architecture)\.md$/
 
 /** Where the site shows a file of the repository: `docs/cli.md` is `cli.md`. */
 function placeOf(file: string): string {
@@ -52,7 +50,6 @@ function menu(): DefaultTheme.SidebarItem[] {
       text: title,
       link: `/api/${name}.md`,
     })),
-    'recipes.md': readRecipeMenu(dirname(page), '/'),
   }
   const itemsOf = (list: string): DefaultTheme.SidebarItem[] =>
     [...list.matchAll(/^- \[(.+?)\]\((.+?)\).*((?:\n {2}.*)*)/gm)].map(
@@ -63,10 +60,9 @@ function menu(): DefaultTheme.SidebarItem[] {
       },
     )
   const [, ...sections] = readFileSync(page, 'utf8').split(/^## /m)
-  return sections.map((section) => ({
-    text: section.slice(0, section.indexOf('\n')),
-    items: itemsOf(section),
-  }))
+  return sections
+    .map((section) => ({ text: section.slice(0, section.indexOf('\n')), items: itemsOf(section) }))
+    .filter(({ items }) => items.length > 0)
 }
 
 /** The pages of the menu as a list in Markdown. */

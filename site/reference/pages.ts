@@ -20,7 +20,7 @@ export const REFERENCE_PAGES: readonly ReferencePage[] = [
     name: 'connect',
     title: 'connect() and its options',
     summary: 'URLs, driver clients and client-wide defaults',
-    guide: 'choosing-a-backend.md#connection-urls',
+    guide: 'backends/README.md#connection-urls',
     symbols: ['connect', 'ConnectOptions', 'Duration', 'Target'],
   },
   {
@@ -71,7 +71,7 @@ export const REFERENCE_PAGES: readonly ReferencePage[] = [
     name: 'jobs',
     title: 'Job types',
     summary: 'job options, results and status',
-    guide: 'scheduled-jobs.md',
+    guide: 'jobs.md',
     symbols: [
       'Job',
       'JobOptions',
@@ -136,7 +136,7 @@ export const REFERENCE_PAGES: readonly ReferencePage[] = [
     name: 'fencing',
     title: 'holdfast/fencing',
     summary: 'guards that reject stale fencing tokens',
-    guide: 'fencing-tokens.md',
+    guide: 'fencing.md',
   },
   {
     name: 'testing',
@@ -184,9 +184,9 @@ export const REFERENCE_PAGES: readonly ReferencePage[] = [
     name: 'file',
     title: 'holdfast/file',
     summary: 'a smaller entry point with only the `file:` backend',
-    guide: 'recipes/cli-file-locks.md',
+    guide: 'backends/file.md',
   },
-  { name: 'ui', title: 'holdfast/ui', summary: 'the dashboard', guide: 'dashboard.md' },
+  { name: 'ui', title: 'holdfast/ui', summary: 'the dashboard', guide: 'monitoring.md#dashboard' },
   {
     name: 'prometheus',
     title: 'holdfast/prometheus',
@@ -197,7 +197,7 @@ export const REFERENCE_PAGES: readonly ReferencePage[] = [
     name: 'otel',
     title: 'holdfast/otel',
     summary: 'OpenTelemetry metrics and spans',
-    guide: 'tracing.md',
+    guide: 'monitoring.md#tracing',
   },
   {
     name: 'store',

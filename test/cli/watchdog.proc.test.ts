@@ -276,7 +276,7 @@ describe('a watchdog', () => {
   })
 })
 
-test('what escapes, as docs/cli/run.md says: one that lost its parent, left its session and closed its descriptors', async () => {
+test('what escapes, as docs/cli.md says: one that lost its parent, left its session and closed its descriptors', async () => {
   const sandbox = new CliSandbox()
   const escapee = `(setsid bash -c 'exec 15<&- 16<&-; echo $$ > $DIR/free; exec sleep 60' &)`
   const holder = startTree(

@@ -6,7 +6,7 @@ import { join } from 'node:path'
 import { gzipSync } from 'node:zlib'
 import { type Browser, chromium, type Page } from 'playwright-core'
 import { afterAll, beforeAll, describe, expect, test } from 'vitest'
-import { findSnippet, MAX_CODE_COLUMNS, RECIPE_PAGES } from '../../tools/docs/pages.ts'
+import { findSnippet, MAX_CODE_COLUMNS } from '../../tools/docs/pages.ts'
 import {
   BROWSER_SKIP_REASON,
   hasBrowser,
@@ -23,32 +23,32 @@ const BASE_URL = 'http://site.test/below/a/path/'
 
 /** The page that a reader expects for each query. */
 const SEARCHES = {
-  'fencing token': 'fencing-tokens',
-  reentrant: 'multiple-locks',
-  'nested lock': 'multiple-locks',
+  'fencing token': 'fencing',
+  reentrant: 'lock-types',
+  'nested lock': 'lock-types',
   fairness: 'guarantees',
   FIFO: 'guarantees',
   watchdog: 'locking',
   'auto-extend': 'locking',
   heartbeat: 'locking',
   mutex: 'locking',
-  'concurrency limit': 'recipes/concurrency-limit',
-  'rate limit': 'recipes/throttling',
-  shard: 'sharding',
-  partition: 'sharding',
-  rebalance: 'sharding',
+  'concurrency limit': 'lock-types',
+  'rate limit': 'lock-types',
+  shard: 'recipes',
+  partition: 'recipes',
+  rebalance: 'recipes',
   retry: 'locking',
   timeout: 'locking',
-  'health check': 'health-checks',
-  readiness: 'health-checks',
+  'health check': 'production',
+  readiness: 'production',
   logging: 'monitoring',
-  tracing: 'tracing',
-  'graceful shutdown': 'graceful-shutdown',
+  tracing: 'monitoring',
+  'graceful shutdown': 'production',
   'force unlock': 'troubleshooting',
   'split brain': 'guarantees',
   singleton: 'leader-election',
-  cron: 'scheduled-jobs',
-  CronJob: 'external-schedulers',
+  cron: 'jobs',
+  CronJob: 'jobs',
   ShedLock: 'comparison',
   'leader election': 'leader-election',
   'unit test': 'testing',
@@ -59,14 +59,14 @@ const SEARCHES = {
 
 /** Queries whose first result must be the guide, although other pages use the same words. */
 const FIRST_RESULTS = {
-  'pause job': 'job-operations',
-  'test job': 'scheduled-jobs',
-  prisma: 'fencing-orms',
+  'pause job': 'jobs',
+  'test job': 'jobs',
+  prisma: 'fencing-clients',
   redlock: 'migrating',
-  singleflight: 'recipes/cache-stampede',
-  'load shedding': 'recipes/load-shedding',
-  OAuth: 'recipes/oauth-token-refresh',
-  outbox: 'recipes/outbox',
+  singleflight: 'recipes',
+  'load shedding': 'recipes',
+  OAuth: 'recipes',
+  outbox: 'recipes',
   'client disconnect': 'frameworks',
   runbook: 'troubleshooting',
 }
@@ -114,10 +114,14 @@ test('no link leads to a missing page, or to a missing heading', () => {
     ...readFileSync(join(SITE_DIR, 'llms.txt'), 'utf8').matchAll(/^- \[.*\]\((.*)\)$/gm),
   ]
   expect(llmsLinks.length).toBeGreaterThan(20)
-  expect(llmsLinks.map(([, page]) => `docs/${page!.replace('.html', '.md')}`)).toEqual(
-    expect.arrayContaining([...RECIPE_PAGES]),
-  )
+  expect(llmsLinks.map(([, page]) => page)).toContain('recipes.html')
   expect(llmsLinks.filter(([, page]) => !existsSync(join(SITE_DIR, page!)))).toEqual([])
+})
+
+test('each recipe has a page', () => {
+  const recipes = globSync('examples/recipes/*')
+  expect(recipes).not.toEqual([])
+  expect(recipes.filter((recipe) => !pages.includes(`${recipe}.html`))).toEqual([])
 })
 
 describe.skipIf(isMissing)('in a browser', () => {

@@ -133,7 +133,7 @@ const withPrisma = (version, ...others) => [
   ...others.flatMap((line) => line.split(' ')),
 ]
 
-/** What `guard.transaction` supports. docs/fencing-orms.md lists the oldest versions. */
+/** What `guard.transaction` supports. docs/fencing-clients.md lists the oldest versions. */
 const SQL_CLIENTS = {
   oldest: withPrisma(
     '7.0.0',
