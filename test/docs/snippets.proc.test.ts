@@ -58,13 +58,12 @@ const hasOwnTest = hasId(
   'tutorial-program',
   'tutorial-holder',
   'tutorial-waiter',
-  // The tests of the installation and of the demo.
+  // The tests of the installation.
   'readme-install',
   'tutorial-install',
-  'readme-demo',
 )
 /** This would run the tests again. */
-const mustNotRun = hasId('readme-tests')
+const mustNotRun = hasId('readme-demo-and-tests')
 const PUBLISHING_COMMAND = /\b(?:gh |git push|npm publish)/
 
 const blocks = [...pages, 'llms.txt'].flatMap(readCodeBlocks).filter((block) => !needsPrisma(block))
