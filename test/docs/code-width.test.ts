@@ -21,7 +21,7 @@ function readCodeLines(page: string): string[] {
 }
 
 test(`no line in a code block has more than ${MAX_CODE_COLUMNS} columns`, () => {
-  const others = globSync(['site/home*.md', 'test/harness/README.md'])
+  const others = globSync('site/home*.md')
   const longLines = [...documents, ...others].flatMap((page) =>
     readCodeLines(page)
       .filter((line) => line.length > MAX_CODE_COLUMNS)

@@ -25,7 +25,7 @@ export const RECIPE_SERVER = 'redis://my-redis'
 export const documents: readonly string[] = globSync([
   '{*,docs/**/*,examples/*,examples/*/*,tools/*}.md',
   'bench/{*,faults/*,features/*,growth/*,jobs/*,recovery/*}.md',
-  'test/{*,robustness/*,simulation/*}.md',
+  'test/{*,harness/*,robustness/*,simulation/*}.md',
 ]).map((path) => path.replaceAll('\\', '/'))
 
 /**
