@@ -19,7 +19,6 @@ import {
   findLatest,
   getRecordTtlMs,
   isAttempt,
-  isRemoved,
   isTrigger,
   type JobRecord,
   type LogSnapshot,
@@ -160,8 +159,7 @@ export async function removeJob(dependencies: LockClientDependencies, name: stri
   const { log, records } = read
   const removal = records.findLast(({ type }) => type === 'removed')
   const job = await toKnownJob(read, findLatest(records) ?? removal)
-  // Another replica has removed the job. Nothing has happened since, not even an occurrence.
-  if (job.schedule?.history.removal && isRemoved(records)) return
+  // A removed job gets a new record too, for a replica that was started since but is cut off.
   await append(job, { type: 'removed', dueAt: findDueAtAfterRemoval(job) })
   for (const record of records) await log.removeDurably(record)
   // A job that is still started then comes back at once, and can be operated again.

@@ -68,6 +68,21 @@ test('a replica that first reaches the server after a removal is no new job', as
   expect(starts).toEqual([])
 })
 
+test('a second removal also covers a replica that was started since the first', async () => {
+  const { deploy, until, starts, locks, server } = await createCluster()
+  await until(2, '03:00')
+  await locks.job('report', { cron: '30 2 * * *' }, () => {}).run()
+  await locks.admin.removeJob('report')
+  await until(2, '04:00')
+  server.isDown = true
+  deploy({ start: { immediately: true } })
+  await until(2, '05:00')
+  await locks.admin.removeJob('report')
+  server.isDown = false
+  await until(3, '03:00')
+  expect(starts).toEqual(['03 02:30'])
+})
+
 test('without a server clock, an operator whose clock is behind causes no repeat', async () => {
   const { deploy, until, starts, createProcess } = await createCluster()
   const process = { wrap: withoutServerClock }

@@ -58,7 +58,14 @@ export const dailyMutants: readonly Mutant[] = [
   {
     name: 'second-removal-is-skipped',
     description: 'a second removal does not cover the occurrence since the first one',
-    patches: [{ file: OPERATIONS, find: 'job.schedule?.history.removal && ', replace: '' }],
+    patches: [
+      {
+        file: OPERATIONS,
+        find: "await append(job, { type: 'removed'",
+        replace:
+          "if (records.every(({ type }) => type === 'removed')) return\n  await append(job, { type: 'removed'",
+      },
+    ],
     maxSeeds: 300,
   },
   {
