@@ -176,6 +176,21 @@ test('npm ci in a clone leaves the build to the next command', async () => {
   expect(existsSync(join(directory, 'dist'))).toBe(false)
 })
 
+test.runIf(process.platform === 'linux')(
+  "after npm ci with Node 20's npm, scripts run on the clone's own Node.js",
+  { timeout: 600_000 },
+  async () => {
+    const directory = mkdtempSync(join(workDirectory, 'clone-'))
+    const files = ['package.json', 'package-lock.json', 'tools/package.json']
+    for (const file of [...files, 'tools/build/prepare.mjs']) cpSync(file, join(directory, file))
+    const npm = ['npx', '--yes', '--prefer-offline', 'npm@10.8.2']
+    await run(directory, {}, ...npm, 'ci', '--omit=dev', '--prefer-offline', '--no-audit')
+    const node = join(directory, 'node_modules/.bin/node')
+    expect(existsSync(node)).toBe(true)
+    expect(await run(directory, {}, node, '-p', 'process.execPath')).toContain(directory)
+  },
+)
+
 test('esbuild: a program with Redis needs no other client', async () => {
   const code = `${IMPORTS}\nmain(process.argv[2]).then(console.log)`
   const { command } = await createProject('ioredis esbuild@0.28', { 'main.mjs': code })
