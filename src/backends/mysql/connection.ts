@@ -233,12 +233,15 @@ export class ConnectionPool {
       socket.destroy?.(new Error(`no connection within ${SETUP_TIMEOUT_MS} ms`)),
     )
     try {
+      const { allowPublicKeyRetrieval = false, ...options } = connectionOptions
       const connection = createConnection({
         keepAliveInitialDelay: TCP_KEEP_ALIVE_MS,
-        ...connectionOptions,
+        ...options,
         stream,
         connectTimeout: 0,
       })
+      // As an option, it would make mysql2 before 3.26, which always allows it, log a warning.
+      connection.config.allowPublicKeyRetrieval = allowPublicKeyRetrieval
       // The listener must stay even if the set-up fails, because the driver can emit several errors.
       connection.on('error', (error) => this.#discard(connection, error))
       await once(connection, 'connect', { signal: closing })

@@ -82,6 +82,12 @@ const ERROR_RULES: readonly ErrorRule[] = [
     'INVALID_CONFIG',
     'add ?ssl=true to the URL',
   ],
+  // MySQL 8 and later, unless the server has cached the password since its start.
+  [
+    /^PUBLIC_KEY_RETRIEVAL_NOT_ALLOWED /,
+    'INVALID_CONFIG',
+    'add ?ssl=true to the URL, or ?allowPublicKeyRetrieval=true if the network is trusted',
+  ],
   // mysql2 compiles its row parsers with eval, which Cloudflare Workers, for example, forbid.
   [
     /Code generation from strings/,

@@ -22,12 +22,15 @@ export function createMysqlBackendFromPool(
   const poolOptions = getPoolOptions(pool)
   const { host, port, socketPath, localAddress, database, ssl, stream, authPlugins } = poolOptions
   const { enableCleartextPlugin, insecureAuth, disableEval } = poolOptions
+  const { allowPublicKeyRetrieval, serverPublicKey } = poolOptions
   const transport = { host, port, socketPath, localAddress, database, ssl, stream, authPlugins }
   const options = Object.entries({
     ...transport,
     enableCleartextPlugin,
     insecureAuth,
     disableEval,
+    allowPublicKeyRetrieval,
+    serverPublicKey,
   }).filter(([, value]) => value)
   const getters = createCredentialGetters(poolOptions)
   const connectionOptions = Object.defineProperties(Object.fromEntries(options), getters)

@@ -26,6 +26,7 @@ export interface MysqlLocation {
   readonly database: string
   readonly socketPath?: string
   readonly ssl?: object | string
+  readonly allowPublicKeyRetrieval?: boolean
   /** The value of `lockTable`. */
   readonly tableName?: string | undefined
 }
@@ -98,6 +99,7 @@ export function parseMysqlUrl(url: string): MysqlLocation {
   const parameters = splitQuery(query, SECURITY_SYNTAX, invalid)
   // Prisma, mysql2 and other drivers use different parameter names for the Unix socket path.
   const socketPath = getOnlyValue(parameters, /^(?:unix_?)?socket(?:Path)?$/i, invalid)
+  const keyRetrieval = getOnlyValue(parameters, /^allowPublicKeyRetrieval$/i, invalid)
   const tableName = getNamespaceParameter(parameters, 'Table', TABLE_NAME_RULE, invalid)
   const files = Object.entries(FILE_PARAMETERS).flatMap(([option, names]) => {
     const file = getOnlyValue(parameters, names, invalid)
@@ -121,6 +123,7 @@ export function parseMysqlUrl(url: string): MysqlLocation {
     database: decodeUrlPart(path.slice(1), invalid),
     ...(socketPath ? { socketPath } : {}),
     ...(ssl ? { ssl } : {}),
+    ...(keyRetrieval?.toLowerCase() === 'true' && { allowPublicKeyRetrieval: true }),
     tableName,
   }
 }

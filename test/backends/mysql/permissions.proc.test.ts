@@ -41,8 +41,12 @@ afterAll(async () => {
   await server?.end()
 })
 
+/** MySQL 8 and later need this for a user's first login without TLS. */
+const allowKeyRetrieval = (targetUrl: string): string =>
+  `${targetUrl}${targetUrl.includes('?') ? '&' : '?'}allowPublicKeyRetrieval=true`
+
 function connectLocks(targetUrl = url): Locks {
-  return closeAfterTest(connect(targetUrl, { requestTimeoutMs: 10_000 }))
+  return closeAfterTest(connect(allowKeyRetrieval(targetUrl), { requestTimeoutMs: 10_000 }))
 }
 
 async function enableGlobal(name: string): Promise<void> {
@@ -136,6 +140,17 @@ describe.skipIf(isMissing)('mysql', () => {
     )
   })
 
+  test.runIf(process.env['MYSQLD']).each(['ssl=required', 'allowPublicKeyRetrieval=true'])(
+    'a password that MySQL has not cached is refused without TLS, and works with %s',
+    async (query) => {
+      await admin.query('FLUSH PRIVILEGES')
+      const run = (targetUrl: string): Promise<string> =>
+        closeAfterTest(connect(targetUrl, { requestTimeoutMs: 10_000 })).run('b', () => 'ran')
+      await expect(run(url)).rejects.toMatchObject({ code: 'INVALID_CONFIG' })
+      expect(await run(`${url}?${query}`)).toBe('ran')
+    },
+  )
+
   test('the URL may contain a CA certificate, as for mysql2', async () => {
     await enableGlobal('require_secure_transport')
     const [[row]] = await admin.query<RowDataPacket[]>('SELECT @@ssl_cert AS path')
@@ -193,7 +208,9 @@ describe.skipIf(isMissing)('mysql', () => {
   test('a password that is replaced in the pool, as with AWS IAM tokens, applies to the next connection', async () => {
     await admin.query("CREATE USER token IDENTIFIED BY 'old'")
     await admin.query('GRANT SELECT, INSERT, UPDATE, DELETE ON shop.* TO token')
-    const pool = closeAfterTest(createPool(url.replace('app:secret', 'token:old')))
+    const pool = closeAfterTest(
+      createPool(allowKeyRetrieval(url.replace('app:secret', 'token:old'))),
+    )
     const locks = closeAfterTest(connect(pool))
     await locks.run('b', () => {})
     await admin.query("ALTER USER token IDENTIFIED BY 'new'")
