@@ -10,6 +10,7 @@
  * - `uncontended`: the latency, CPU time and throughput of locks that are free (5 rounds).
  * - `scale`: throughput and peak memory for 1 to `--max` concurrent calls.
  * - `start`: the cold start of a program that takes one lock (15 rounds).
+ * - `idle`: the requests of a client on Redis while nothing changes, for two minutes.
  * - `recovery`: stalls after a crash or a failover. It must come first, and has its own `--help`.
  * - `growth`: overload, and the cost of many clients, waiters, permits and held locks. It must come
  *   first too, and has its own `--help`.
@@ -25,7 +26,7 @@
  *
  * `--quick` runs one short round, which only shows that every contestant works. `--write` replaces
  * the results of each measured server in bench/results/ and in the documentation, and keeps those
- * of the other servers. It does not apply to `start`.
+ * of the other servers.
  */
 
 import { parseScriptArgs } from '../test/harness/processes/parse-script-args.ts'
@@ -36,6 +37,7 @@ import { runFeatures } from './features/command.ts'
 import { writeFeaturesPage } from './features/page.ts'
 import { runGrowth } from './growth/command.ts'
 import { writeGrowthPage } from './growth/page.ts'
+import { measureIdle } from './idle/measure.ts'
 import { runJobs } from './jobs/command.ts'
 import { writeJobsPage } from './jobs/page.ts'
 import {
@@ -49,7 +51,7 @@ import { printTable } from './lib/compare.ts'
 import { GO_MUTEX, type Group, GROUPS, REDISSON, RIVALS } from './lib/contestants/groups.ts'
 import { hasGo } from './lib/go.ts'
 import { getLatency } from './lib/latency.ts'
-import { replaceRows, updatePage } from './lib/page.ts'
+import { formatSource, PERFORMANCE_PAGE, replaceRows, updatePage } from './lib/page.ts'
 import { isAvailable, isInstalled, MACHINE } from './lib/servers.ts'
 import { findSyncguardVersion, readPinnedVersions } from './peers/shared/packages.ts'
 import { MAX_LOAD, measureScale } from './scale/measure.ts'
@@ -76,7 +78,7 @@ const { values: options, positionals } = parseScriptArgs(import.meta.url, {
     ...RUN_OPTIONS,
   },
 })
-const BENCHMARKS = ['service', 'contention', 'uncontended', 'scale', 'start', 'pages']
+const BENCHMARKS = ['service', 'contention', 'uncontended', 'scale', 'start', 'idle', 'pages']
 const groups = Object.keys(GROUPS) as Group[]
 const known = [...BENCHMARKS, ...groups]
 const unknown = positionals.find((arg) => !known.includes(arg))
@@ -167,4 +169,13 @@ if (benchmarks.includes('scale')) {
   console.log(formatScaleTable(results))
   if (options.write) writeScalePage(results)
 }
-if (benchmarks.includes('start')) await measureStart(getRounds(15))
+if (benchmarks.includes('start')) report('start', await measureStart(getRounds(15)))
+if (benchmarks.includes('idle'))
+  report('idle', await measureIdle(options.quick ? 2000 : 120_000), PERFORMANCE_PAGE)
+
+function report(benchmark: string, table: string, page?: string): void {
+  console.log(`${table}\n`)
+  if (!options.write) return
+  const source = formatSource(benchmark, [MACHINE])
+  updatePage(`${benchmark} --write`, () => `${table}\n\n${source}`, page)
+}

@@ -8,11 +8,20 @@ import { join, resolve } from 'node:path'
 import { promisify } from 'node:util'
 import { build } from 'rolldown'
 import { RedisServer } from '../../test/harness/servers/redis.ts'
-import { compare, printTable } from '../lib/compare.ts'
+import { compare } from '../lib/compare.ts'
 import { home } from '../lib/home.ts'
+import { formatHead } from '../lib/page.ts'
 import { peers } from '../peers/shared/packages.ts'
 
 const run = promisify(execFile)
+
+const COLUMNS = [
+  'bundled: size, kB',
+  'CPU time, ms',
+  'memory, MB',
+  'as a package: CPU time, ms',
+  'memory, MB',
+]
 
 /** Prints CPU time rather than wall time, because CPU time hardly depends on other load. */
 const PRINTS = `const { user, system } = process.cpuUsage()
@@ -31,7 +40,7 @@ const onOneMachine = (): Programs => ({
   holdfast: createFileBackend('dist/index.js'),
   'proper-lockfile': `${required(peers.resolve('proper-lockfile'))}
     .lock(process.argv[2], { realpath: false }).then((release) => { ${PRINTS}; return release() })`,
-  'Node alone': PRINTS,
+  'Node.js alone': PRINTS,
 })
 
 const onRedis = (port: number): Programs => ({
@@ -42,15 +51,17 @@ const onRedis = (port: number): Programs => ({
     mutex.acquire().then(() => { ${PRINTS}; return mutex.release() }).then(() => process.exit())`,
 })
 
-/** Prints one table for the locks of one machine, and one for those on Redis. */
-export async function measureStart(rounds: number): Promise<void> {
+/** Returns a table with the locks of one machine, and then those on Redis. */
+export async function measureStart(rounds: number): Promise<string> {
   const server = await RedisServer.start()
-  for (const { columns, names, measures } of [
+  const rows = [formatHead(COLUMNS)]
+  for (const { names, measures } of [
     await preparePrograms(onOneMachine()),
     await preparePrograms(onRedis(server.port), 'ioredis'),
   ])
-    printTable(columns, await compare({ title: 'start', names, measures, rounds }))
+    rows.push(...(await compare({ title: 'start', names, measures, rounds })))
   await server.end()
+  return rows.join('\n')
 }
 
 /** @param client - The driver to bundle. Other drivers stay external, as if not installed. */
@@ -60,7 +71,6 @@ async function preparePrograms(
 ): Promise<{
   readonly names: readonly string[]
   readonly measures: readonly ((name: string) => Promise<readonly number[]>)[]
-  readonly columns: readonly string[]
 }> {
   const fileOf = (name: string, kind: string): string =>
     join(home, `${name.replace(/\W/g, '')}.${kind}.cjs`)
@@ -98,13 +108,6 @@ async function preparePrograms(
         ...(await started(name, 'built')),
       ],
       (name) => started(name, 'package'),
-    ],
-    columns: [
-      'in one file: size, kB',
-      'first lock, ms',
-      'memory, MB',
-      'as a package: first lock, ms',
-      'memory, MB',
     ],
   }
 }
