@@ -165,7 +165,7 @@ export class LockTable {
       case 'release':
         return this.release(command.ref, now, command.retainMs, command.tombstone)
       case 'forceRelease':
-        return this.forceRelease(command.name, command.fencingToken, now)
+        return this.forceRelease(command.name, command.fencingToken, now, command.retainMs)
       default:
         return throwUnknownCommand(command)
     }
@@ -209,25 +209,11 @@ export class LockTable {
     const queue = this.#getPrunedQueue(ref.name, now)
     const entry = this.#findEntry(ref)
     if (!queue || !entry) return false
-    if (retainMs > 0 && entry.heldAt !== undefined) {
-      entry.retained = true
-      markClaimed(entry)
-      entry.owner = undefined
-      startLease(entry, retainMs, now)
-      entry.wallUntil = now.wallMs + retainMs
-      this.#cancelGrantEvent(entry)
-      this.hasChanged = true
-      queue.earliestExpiryAt = 0
-      // The released holder keeps blocking the queue for `retainMs`, which may end before the first
-      // waiter's next scheduled poll. Wake that waiter, so that it reschedules the poll.
-      this.#wakeFirstWaiter(queue)
-    } else {
-      this.#removeAndPromote(queue, entry, now)
-    }
+    this.#retainOrRemove(queue, entry, retainMs, now)
     return true
   }
 
-  forceRelease(name: string, fencingToken: number, now: ClockReading): boolean {
+  forceRelease(name: string, fencingToken: number, now: ClockReading, retainMs = 0): boolean {
     const queue = this.#getPrunedQueue(name, now)
     const entry = queue?.entries.find((each) => each.fencingToken === fencingToken)
     if (!queue || !entry) return false
@@ -235,7 +221,7 @@ export class LockTable {
       this.#addTombstone(entry.ownerToken, now, true)
       this.entriesToWake.push(entry)
     }
-    this.#removeAndPromote(queue, entry, now)
+    this.#retainOrRemove(queue, entry, retainMs, now)
     return true
   }
 
@@ -469,6 +455,22 @@ export class LockTable {
   #wakeFirstWaiter(queue: Queue): void {
     const first = queue.entries[queue.holderCount]
     if (first) this.entriesToWake.push(first)
+  }
+
+  #retainOrRemove(queue: Queue, entry: QueueEntry, retainMs: number, now: ClockReading): void {
+    if (retainMs === 0 || entry.heldAt === undefined)
+      return this.#removeAndPromote(queue, entry, now)
+    entry.retained = true
+    markClaimed(entry)
+    entry.owner = undefined
+    startLease(entry, retainMs, now)
+    entry.wallUntil = now.wallMs + retainMs
+    this.#cancelGrantEvent(entry)
+    this.hasChanged = true
+    queue.earliestExpiryAt = 0
+    // The retention may end before the first waiter's next scheduled poll. Wake that waiter, so
+    // that it reschedules the poll.
+    this.#wakeFirstWaiter(queue)
   }
 
   #removeAndPromote(queue: Queue, entry: QueueEntry, now: ClockReading): void {

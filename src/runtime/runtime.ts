@@ -4,7 +4,11 @@
  */
 
 import { hostname, userInfo } from 'node:os'
-import { setInterval, setTimeout as setRealTimeout } from 'node:timers'
+import {
+  clearTimeout as clearRealTimeout,
+  setInterval,
+  setTimeout as setRealTimeout,
+} from 'node:timers'
 import { runInBackground } from './async-context.ts'
 import { onBeforeExit } from './before-exit.ts'
 import { TokenPool } from './token-pool.ts'
@@ -109,14 +113,18 @@ export function sleepFor(runtime: Runtime, ms: number): Promise<void> {
 }
 
 /**
- * Resolves after `ms` milliseconds, even while a test's fake timers stand still. Only a simulated
- * runtime replaces this timer. It does not keep the process alive.
+ * Like `runtime.after`, even while a test's fake timers stand still. Only a simulated runtime
+ * replaces this timer. It does not keep the process alive.
  */
+export function afterDespiteFakeTimers(runtime: Runtime, ms: number, callback: () => void): Timer {
+  if (runtime !== realRuntime) return runtime.after(ms, callback)
+  const timer = runInBackground(() => realTimers.setTimeout(callback, ms)).unref()
+  return { cancel: () => realTimers.clearTimeout(timer) }
+}
+
+/** Resolves after `ms` milliseconds. See {@link afterDespiteFakeTimers}. */
 export function sleepDespiteFakeTimers(runtime: Runtime, ms: number): Promise<void> {
-  return new Promise((resolve) => {
-    if (runtime === realRuntime) runInBackground(() => realTimers.setTimeout(resolve, ms)).unref()
-    else runtime.after(ms, resolve)
-  })
+  return new Promise((resolve) => afterDespiteFakeTimers(runtime, ms, resolve))
 }
 
 /** Whether Jest, Vitest or Sinon has replaced a function. They attach a `clock` property to it. */
@@ -133,7 +141,7 @@ const tokenPool = new TokenPool()
  * The real timers. Captured at load time, because a test's fake timer may never fire, and can
  * neither keep the process alive nor let it exit.
  */
-const realTimers = { setInterval, setTimeout: setRealTimeout }
+const realTimers = { clearTimeout: clearRealTimeout, setInterval, setTimeout: setRealTimeout }
 /** The number of active `stayAlive` calls. They share one timer, because creating one is slow. */
 let stayAliveCount = 0
 let stayAliveTimer: NodeJS.Timeout | undefined

@@ -40,9 +40,8 @@ export function applyCommand(
  */
 function padTtlsForClockSkew(command: QueueCommand, ms: number): QueueCommand {
   if (command.op === 'renew') return { ...command, ttlMs: command.ttlMs + ms }
-  if (command.op === 'release' && command.retainMs > 0)
-    return { ...command, retainMs: command.retainMs + ms }
-  if (command.op !== 'acquire') return command
+  if (command.op !== 'acquire')
+    return command.retainMs ? { ...command, retainMs: command.retainMs + ms } : command
   const { ttlMs, waiterTtlMs, claimTimeoutMs } = command.request
   const padded = {
     ttlMs: ttlMs + ms,
@@ -117,7 +116,7 @@ export function isDetached(ownerToken: string, table: TableState): boolean {
  * or a detached lease must end on time, because no renewal follows that could correct it.
  */
 export function needsExactClock(command: Command, table: TableState): boolean {
-  if (command.op === 'release') return command.retainMs > 0
+  if (command.op === 'release' || command.op === 'forceRelease') return Boolean(command.retainMs)
   if (command.op === 'acquire') return command.request.detached === true
   return command.op === 'renew' && isDetached(command.ref.ownerToken, table)
 }

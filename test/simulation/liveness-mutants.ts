@@ -10,9 +10,9 @@ export const livenessMutants: readonly Mutant[] = [
     patches: [
       {
         file: 'core/lease/held-lock.ts',
-        find: 'const reply = await this.#sendRelease(retainMs, now)',
+        find: 'const reply = await this.#sendRelease(retainMs, now, retainMs === 0)',
         replace:
-          "const reply = await (this.#state === 'suspended' ? 'removed' : this.#sendRelease(retainMs, now))",
+          "const reply = await (this.#state === 'suspended' ? 'removed' : this.#sendRelease(retainMs, now, retainMs === 0))",
       },
     ],
     maxSeeds: 400,

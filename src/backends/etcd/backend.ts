@@ -163,7 +163,7 @@ export class EtcdBackend implements Backend {
           this.#layout.checkIsNotKeyPath(command.name)
           return await this.#requests.inspect(command)
         case 'forceRelease':
-          return await this.#queues.forceRelease(command.name, command.fencingToken)
+          return await this.#queues.forceRelease(command)
         default:
           return throwUnknownCommand(command)
       }

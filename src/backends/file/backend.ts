@@ -14,6 +14,7 @@ import { existsSync } from 'node:fs'
 import { okDiagnostic } from '../../backend-kit/diagnostics.ts'
 import { closedError } from '../../backend-kit/errors.ts'
 import { Listeners } from '../../backend-kit/listeners.ts'
+import { throwUnknownCommand } from '../../command.ts'
 import type {
   Backend,
   Command,
@@ -197,8 +198,13 @@ export class FileBackend implements Backend {
         const [snapshot] = await this.#readSnapshots(read, { removesDeadOwners: !command.holder })
         return snapshot ?? null
       }
+      case 'forceRelease': {
+        // The log's format has no retention here. Versions that ignore one would see other holders.
+        const { op, name, fencingToken } = command
+        return this.#submit({ op, name, fencingToken })
+      }
       default:
-        return this.#submit(command)
+        return throwUnknownCommand(command)
     }
   }
 

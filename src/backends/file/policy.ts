@@ -1,4 +1,4 @@
-import type { BackendPolicy } from '../../contract.ts'
+import { type BackendPolicy, LOCK_DELAY_MS } from '../../contract.ts'
 
 /**
  * The TTL of holders and waiters. A process that misses renewals is alive but busy, and some tools
@@ -25,6 +25,7 @@ export const LOCAL_POLICY: BackendPolicy = {
   pausesDuringSuspend: true,
   // The store is never unreachable, but its disk may be full for hours.
   hasTransientOutages: false,
+  timeToStopMs: LOCK_DELAY_MS,
   // The exit of a waiter is detected, so one that does not claim its lock is only busy.
   adaptRequest: ({ claimTimeoutMs: _, ...request }, renewalTtlMs) => ({
     ...request,

@@ -21,6 +21,8 @@ import { type Clocks, realRuntime } from '../../runtime/runtime.ts'
 /** The backend behind `memoryBackend`. Simulations subclass it to control its clock. */
 export class MemoryBackend implements Backend {
   readonly kind: string = 'memory'
+  /** On simulated time that stands still, `forceRelease` and `close()` would never resolve. */
+  readonly policy: Backend['policy'] = { timeToStopMs: 0 }
 
   protected readonly table: LockTable = new LockTable()
   readonly #clocks: Clocks

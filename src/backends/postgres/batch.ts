@@ -242,7 +242,7 @@ function toCommandJson(command: Command, channel: string): CommandJson {
       return { op, max_waiters: maxWaiters, linearizable, fencing_token: holder?.fencingToken }
     }
     case 'forceRelease':
-      return { op, fencing_token: command.fencingToken }
+      return { op, fencing_token: command.fencingToken, retain_us: toMicros(command.retainMs ?? 0) }
     default:
       return throwUnknownCommand(command)
   }

@@ -122,8 +122,8 @@ export class DataLossMonitor {
         onResult: (snapshot, sentAt) => {
           const { node } = entry
           if (!node) return
-          if (!snapshot?.holders.some((holder) => holder.fencingToken === fencingToken))
-            return this.#reportLoss()
+          const holder = snapshot?.holders.find((each) => each.fencingToken === fencingToken)
+          if (!holder || holder.retained) return this.#reportLoss()
           this.#setSeenAt(entry, latest(node.key, sentAt))
         },
         onError: ignore,

@@ -21,7 +21,8 @@
  * 5. The observer is called last, because it can re-enter `release()`.
  *
  * A lease that is lost to `maxHold` keeps its lock on the server until it is released, for `grace`
- * at most, and for one margin at least. See `grace-period.ts`.
+ * at most, and for one margin at least. See `grace-period.ts`. One that is lost to a forced release
+ * or to `close()` is retained by the server until it is released. See `retention.ts`.
  *
  * Release requests, the data-loss check and shutdown use this class from outside.
  */
@@ -388,6 +389,11 @@ export class HeldLock implements Renewable {
     this.#deps.renewer.schedule(this.#renewal, NEVER)
   }
 
+  /** Lets the server block a lost lock until `release` is called, for at most `retainMs`. */
+  retain(retainMs: number): void {
+    void this.#sendRelease(retainMs, this.#deps.clock.now())
+  }
+
   #getLossErrorAt(now: LeaseInstant): LeaseLostError | undefined {
     // Cached, so that all callers see the same error instance.
     if (this.isActive && now >= this.deadline) this.#lossError ??= this.#createExpiryError()
@@ -463,8 +469,10 @@ export class HeldLock implements Renewable {
   }
 
   #releaseFromGracePeriod(retainMs: number): void {
+    const now = this.#deps.clock.now()
     this.#stopGracePeriod()
-    void this.#sendRelease(Math.max(0, retainMs), this.#deps.clock.now())
+    this.#retainUntil = addMs(now, retainMs)
+    void this.#sendRelease(Math.max(0, retainMs), now)
   }
 
   #stopGracePeriod(): void {
@@ -514,7 +522,7 @@ export class HeldLock implements Renewable {
   async #confirmRelease(wasActive: boolean, now: LeaseInstant): Promise<ReleaseOutcome> {
     const heldMs = msBetween(this.#hold.since, now)
     const retainMs = Math.max(0, msBetween(now, this.#retainUntil))
-    const reply = await this.#sendRelease(retainMs, now)
+    const reply = await this.#sendRelease(retainMs, now, retainMs === 0)
     let outcome: ReleaseOutcome = 'lost'
     let lateLoss: LeaseLostError | undefined
     if (wasActive && reply === 'not-found') {
@@ -528,11 +536,13 @@ export class HeldLock implements Renewable {
     return outcome
   }
 
-  #sendRelease(retainMs: number, now: LeaseInstant): Promise<ReleaseReply> {
+  #sendRelease(retainMs: number, now: LeaseInstant, endsRetention = false): Promise<ReleaseReply> {
     const tombstone = this.#grant.needsTombstone
     const command: ReleaseCommand = { op: 'release', ref: this.ref, retainMs, tombstone }
     const retryUntil = addMs(now, this.#maxTtlMs)
-    return this.#deps.releaser.release(command, retryUntil)
+    return this.#deps.releaser.release(command, retryUntil, {
+      stoppedHolder: endsRetention ? this.ref : undefined,
+    })
   }
 
   // Helpers

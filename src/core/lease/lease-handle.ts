@@ -256,6 +256,11 @@ export class LeaseHandle extends BaseLeaseHandle implements Lease, InternalLease
     this.#lossReporter = reporter
   }
 
+  /** Whether `acquire` has returned this lease to the application, which sets its loss reporter. */
+  get isReceived(): boolean {
+    return this.#lossReporter !== undefined
+  }
+
   /** The stack of the call that acquired the lease, if `NODE_DEBUG` includes `holdfast`. */
   get callSite(): string | undefined {
     return this.#options.callSite

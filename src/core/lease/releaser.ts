@@ -18,6 +18,7 @@ import {
 import type { Timing } from '../../runtime/timing.ts'
 import type { Dispatcher, SendOptions } from '../dispatch/dispatcher.ts'
 import { ReleaseReplayer } from './release-replayer.ts'
+import { endRetention, type RetainedRef } from './retention.ts'
 
 /** The outcome of the first attempt. After `unconfirmed`, retries continue in the background. */
 export type ReleaseReply = 'removed' | 'not-found' | 'unconfirmed'
@@ -36,6 +37,11 @@ interface ReleaseOptions {
   readonly isDetached?: boolean
   /** Set to `false` if the process may exit even before the first attempt has ended. */
   readonly keepsAlive?: boolean
+  /**
+   * The holder, if its work has ended. A request that is missing may be retained to give that work
+   * time to stop, and the release then ends the retention.
+   */
+  readonly stoppedHolder?: RetainedRef | undefined
 }
 
 export class Releaser {
@@ -67,7 +73,7 @@ export class Releaser {
   async release(
     command: ReleaseCommand,
     retryUntil: LeaseInstant,
-    { onFinished, isDetached = false, keepsAlive = true }: ReleaseOptions = {},
+    { onFinished, isDetached = false, keepsAlive = true, stoppedHolder }: ReleaseOptions = {},
   ): Promise<ReleaseReply> {
     if (!this.#sendsPlainReleases && command.retainMs === 0 && !isDetached) {
       onFinished?.()
@@ -89,6 +95,7 @@ export class Releaser {
         keepsAlive,
       })
       this.#replayer.record(command, retryUntil)
+      if (!existed && stoppedHolder) await endRetention(this.#dispatcher, stoppedHolder)
       finish(true)
       return existed ? 'removed' : 'not-found'
     } catch (error) {

@@ -1,6 +1,6 @@
 /** The default policy, which suits a remote server. */
 
-import { type BackendPolicy, DEFAULT_TTL_MS } from '../../contract.ts'
+import { type BackendPolicy, DEFAULT_TTL_MS, LOCK_DELAY_MS } from '../../contract.ts'
 
 const WAITER_TTL_MS = 120_000
 /**
@@ -22,6 +22,7 @@ const DEFAULT_POLICY: BackendPolicy = {
   detectsProcessExit: false,
   pausesDuringSuspend: false,
   hasTransientOutages: true,
+  timeToStopMs: LOCK_DELAY_MS,
   adaptRequest: (request) => request,
 }
 

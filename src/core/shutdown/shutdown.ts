@@ -6,6 +6,7 @@ import type { BackendPolicy } from '../../contract.ts'
 import { ClosedError } from '../../errors/errors.ts'
 import type { Log } from '../../log/log.ts'
 import { nextLoopIteration } from '../../runtime/next-tick.ts'
+import { afterDespiteFakeTimers } from '../../runtime/runtime.ts'
 import type { Timing } from '../../runtime/timing.ts'
 import { formatDuration } from '../../util/format.ts'
 import { LinkedList } from '../../util/linked-list.ts'
@@ -25,7 +26,10 @@ export interface Closable {
 export interface ShutdownOptions {
   /** How long to wait for running critical sections. */
   readonly graceMs: number
-  readonly policy: Pick<BackendPolicy, 'detectsProcessExit' | 'hasTransientOutages'>
+  readonly policy: Pick<
+    BackendPolicy,
+    'detectsProcessExit' | 'hasTransientOutages' | 'timeToStopMs'
+  >
   /** Stops receiving the backend's events. */
   unsubscribe(): void
   /** Closes the backend. */
@@ -54,6 +58,8 @@ export class Shutdown {
   #closing: Promise<void> | undefined
   /** Set by `drain`. Resolves when the critical sections or their grace period have ended. */
   #draining: Promise<void> | undefined
+  /** Set by `close`. Resolves when the leases from `acquire` have had their time to stop. */
+  #stopping: Promise<void> | undefined
 
   constructor(timing: Timing, releaser: Releaser, log: Log, options: ShutdownOptions) {
     this.#timing = timing
@@ -129,6 +135,7 @@ export class Shutdown {
   /**
    * Cancels all waiters, releases all leases, and disconnects. A lease with a running critical
    * section is renewed until the section ends, for `graceMs` at most, and is then left to expire.
+   * A lease from `acquire` is lost, and blocks its lock until its holder has had time to stop.
    *
    * @param callerLeases - The leases of the code that calls `close`. The returned promise does not
    *   wait for their critical sections, because those are waiting for it.
@@ -136,7 +143,8 @@ export class Shutdown {
   close(callerLeases: readonly LeaseHandle[] = []): Promise<void> {
     if (!this.#isClosed) {
       this.#stopAcceptingCalls()
-      for (const lease of this.#leases) this.#closeLease(lease)
+      const retained = [...this.#leases].filter((lease) => this.#closeLease(lease) === 'retained')
+      if (retained.length > 0) this.#stopping = this.#releaseAfterTimeToStop(retained)
     }
     this.#closing ??= this.#finish()
     return callerLeases.length === 0
@@ -154,17 +162,20 @@ export class Shutdown {
   }
 
   /**
-   * The first phase of a shutdown on a signal. Unlike `close`, it keeps the leases from `acquire`,
-   * because the application has had no chance to finish its work under them.
+   * The first phase of a shutdown on a signal. Unlike `close`, it keeps the leases from `acquire`
+   * valid, because the application has had no chance to finish its work under them.
    */
-  drain(): Promise<void> {
+  async drain(): Promise<void> {
     this.#isFreedByExit = this.#options.policy.detectsProcessExit
     // An aborted function usually ends before its child process does, so a release would be early.
     if (this.#isFreedByExit) this.#releaser.deferToProcessExit()
     this.#draining ??= this.#waitForCriticalSections([])
     this.#stopAcceptingCalls()
     for (const lease of this.#leases) lease.interrupt(new ClosedError())
-    return this.#draining
+    const received = [...this.#leases].filter(
+      (each) => each.isReceived && !each.isInCriticalSection,
+    )
+    await Promise.all([this.#draining, this.#waitForReleases(this.#isFreedByExit ? [] : received)])
   }
 
   /** The second phase, right before the process ends. */
@@ -180,19 +191,47 @@ export class Shutdown {
     for (const closable of this.#closables) closable.handleClose(new ClosedError())
   }
 
-  #closeLease(lease: LeaseHandle): void {
+  #closeLease(lease: LeaseHandle): 'retained' | void {
     const lock = lease.heldLock
     const error = new ClosedError()
     const loss = lock.expireIfDue()
     if (lease.isInCriticalSection) return lease.interrupt(error)
     if (loss) return lock.leaveGracePeriodToServer()
     lock.markLost(lock.createError('closed', 'ended because the client was closed.', error))
-    void lock.release()
+    // An abort listener may have released the lease.
+    if (!lease.isReceived || lease.releaseCalled || this.#timeToStopMs === 0)
+      return void lock.release()
+    // The server times the retention, because the process may exit without waiting for `close`.
+    lock.retain(this.#timeToStopMs)
+    return 'retained'
+  }
+
+  get #timeToStopMs(): number {
+    return Math.min(this.#options.policy.timeToStopMs, this.#options.graceMs)
+  }
+
+  async #releaseAfterTimeToStop(leases: readonly LeaseHandle[]): Promise<void> {
+    await this.#waitForReleases(leases)
+    for (const { heldLock } of leases) void heldLock.release()
+  }
+
+  /** Waits until the application has released these leases, or has had its time to stop. */
+  async #waitForReleases(leases: readonly LeaseHandle[]): Promise<void> {
+    const releases = leases
+      .filter(({ releaseCalled }) => !releaseCalled)
+      .map((lease) => new Promise((resolve) => lease.addInternalListener('releasing', resolve)))
+    if (releases.length === 0 || this.#timeToStopMs === 0) return
+    const { runtime } = this.#timing
+    const { promise, resolve } = Promise.withResolvers<void>()
+    const timer = afterDespiteFakeTimers(runtime, this.#timeToStopMs, resolve)
+    await Promise.race([promise, Promise.all(releases)]).finally(runtime.stayAlive())
+    timer.cancel()
   }
 
   async #finish(): Promise<void> {
     const { hasTransientOutages } = this.#options.policy
     await (this.#draining ?? this.#waitForCriticalSections([]))
+    if (this.#stopping) await this.#stopping
     if (hasTransientOutages && this.#extensions.size > 0) await Promise.all(this.#extensions)
     for (const lease of this.#leases) if (lease.isInCriticalSection) this.#abandon(lease)
     await this.#releaser.waitUntilIdle()

@@ -38,6 +38,7 @@ function setUp() {
     }
     return {
       kind: 'restarting',
+      policy: backend.policy,
       execute: (commands) => commands.map(execute),
       async *list(prefixes) {
         for (const queue of (await Array.fromAsync(backend.list(prefixes))).flat()) {

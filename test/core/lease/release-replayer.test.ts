@@ -31,6 +31,7 @@ function setUp(flush?: () => Promise<void>) {
   const sent: Command[] = []
   const direct: Backend = {
     kind: 'replicated',
+    policy: server.policy,
     execute: (commands) => server.execute(commands),
     subscribe: () => () => {},
     list: (prefixes) => server.list(prefixes),

@@ -3,7 +3,7 @@ import { BackendError } from '../../../src/errors/errors.ts'
 
 /** Wraps a shared backend. Closing the wrapper removes its listeners but leaves `shared` open. */
 export function createBackendView(shared: Backend): Backend {
-  const { kind } = shared
+  const { kind, policy } = shared
   const unsubscribes = new Set<() => void>()
   let isClosed = false
   const getOpenBackend = (): Backend => {
@@ -12,6 +12,7 @@ export function createBackendView(shared: Backend): Backend {
   }
   return {
     kind,
+    policy,
     execute: <C extends Command>(commands: readonly C[]): readonly Promise<CommandResult<C>>[] =>
       isClosed
         ? commands.map(async () => getOpenBackend() as never)

@@ -104,6 +104,7 @@ export function interceptCommands(backend: Backend, handlers: Handlers): Backend
   }
   return {
     kind: backend.kind,
+    policy: backend.policy,
     execute: (commands) => commands.map((command) => execute(command) as Promise<never>),
     subscribe: (listener) => backend.subscribe(listener),
     list: (prefixes, waiters) => backend.list(prefixes, waiters),

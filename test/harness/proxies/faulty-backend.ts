@@ -113,6 +113,7 @@ function createPresetPlan(name: FaultPreset, runtime: Runtime): FaultPlan {
 
 class FaultyBackend implements Backend {
   readonly kind: string
+  readonly policy: Backend['policy']
 
   readonly #inner: Backend
   readonly #plan: FaultPlan
@@ -124,6 +125,7 @@ class FaultyBackend implements Backend {
     this.#plan = plan
     this.#runtime = runtime
     this.kind = inner.kind
+    this.policy = inner.policy
   }
 
   /** Each command gets its own fault, but commands for one name arrive in batch order. */

@@ -1,5 +1,5 @@
 /**
- * Emits `request-changed` when a local waiter may be granted, or a holder is deleted.
+ * Emits `request-changed` when a local waiter may be granted, or a holder is deleted or retained.
  *
  * | Request               | Watches                                                |
  * | --------------------- | ------------------------------------------------------ |
@@ -129,8 +129,8 @@ export class Notifications {
 
   #watchOwnKey(request: WatchedRequest, stored: StoredRequest): void {
     request.keyWatch?.close()
-    request.keyWatch = new KeyWatch(this.#getSource(request.name), stored, ({ isClosed }) => {
-      if (!isClosed) return
+    request.keyWatch = new KeyWatch(this.#getSource(request.name), stored, (watch) => {
+      if (!watch.isClosed && watch.request.record.retainedUntil === undefined) return
       request.lastState = 'deleted'
       this.#reportChange(request)
     })

@@ -5,6 +5,7 @@
  */
 
 import {
+  type ForceReleaseCommand,
   MAX_CAPACITY,
   type NotFoundResult,
   type QueueSnapshot,
@@ -32,6 +33,7 @@ import {
   encodeRecord,
   type EtcdQueue,
   getTotalWeight,
+  hasClaimed,
   isForeign,
   parseStoredRequest,
   type RequestRecord,
@@ -285,14 +287,9 @@ export class Queues {
     lease: EtcdLease,
     conditions: readonly Condition[] = [],
   ): Promise<boolean> {
-    const put = {
-      key: stored.key,
-      value: encodeRecord({ ...stored.record, ...changes }),
-      lease: lease.id,
-    }
     const response = await this.#writeBatcher.send({
       compare: [isUnchanged(stored), ...conditions],
-      success: [{ requestPut: put }],
+      success: [{ requestPut: toPutRequest(stored, changes, lease) }],
     })
     if (response && !response.succeeded) this.#leases.returnToPool(lease)
     return response?.succeeded ?? false
@@ -334,7 +331,8 @@ export class Queues {
   }
 
   /** @throws BackendError `PERMISSION_DENIED` if holdfast did not write the key. */
-  async forceRelease(name: string, fencingToken: number): Promise<boolean> {
+  async forceRelease(command: ForceReleaseCommand): Promise<boolean> {
+    const { name, fencingToken, retainMs = 0 } = command
     const { requests } = await this.read(name)
     const stored = requests.find((candidate) => candidate.fencingToken === fencingToken)
     if (!stored) return false
@@ -346,14 +344,31 @@ export class Queues {
       record.retainedUntil === undefined
         ? [await this.#createTombstoneOp(record.ownerId, FORCE_RELEASED_TOMBSTONE_VALUE)]
         : []
-    const success = [{ requestDeleteRange: { key } }, ...tombstoneOps]
+    const isRetained =
+      retainMs > 0 && hasClaimed(stored) && selectHolders(requests).includes(stored)
+    const retention = isRetained ? await this.prepareRetention(retainMs) : undefined
+    const removal = retention
+      ? { requestPut: toPutRequest(stored, retention.changes, retention.lease) }
+      : { requestDeleteRange: { key } }
     const response = await this.#writeBatcher.send({
       compare: [isUnchanged(stored)],
-      success,
+      success: [removal, ...tombstoneOps],
     })
-    if (!response?.succeeded) return this.forceRelease(name, fencingToken)
+    if (!response?.succeeded) return this.forceRelease(command)
     await this.#leases.revokeIfDetached(stored)
     return true
+  }
+
+  /**
+   * Returns what makes a holder retained. Readers of the queue enforce `retainedUntil`. The lease
+   * only garbage-collects the key afterwards, so its TTL can exceed `retainMs`.
+   */
+  async prepareRetention(
+    retainMs: number,
+  ): Promise<{ readonly changes: Partial<RequestRecord>; readonly lease: EtcdLease }> {
+    const lease = await this.#leases.grant(2 * retainMs)
+    const retainedUntil = this.#client.runtime.wallMs() + retainMs
+    return { changes: { retainedUntil, leaseTtlMs: retainMs }, lease }
   }
 
   /**
@@ -482,6 +497,14 @@ export class Queues {
       },
     }
   }
+}
+
+function toPutRequest(
+  { key, record }: StoredRequest,
+  changes: Partial<RequestRecord>,
+  lease: EtcdLease,
+): MessageInit<'PutRequest'> {
+  return { key, value: encodeRecord({ ...record, ...changes }), lease: lease.id }
 }
 
 function toNotFoundResult(tombstone: Message<'KeyValue'> | undefined): NotFoundResult {

@@ -130,7 +130,8 @@ export class BatchSender {
         return retainMs > 0 || durable ? `release\n${toMicros(retainMs)}` : 'release'
       }
       case 'forceRelease':
-        return `forceRelease\n${command.fencingToken}`
+        if (!command.retainMs) return `forceRelease\n${command.fencingToken}`
+        return `forceRelease\n${command.fencingToken}\n${toMicros(command.retainMs)}`
       case 'inspect':
         if (command.linearizable)
           return `inspect\n${command.maxWaiters ?? Number.MAX_SAFE_INTEGER}\n1`

@@ -50,7 +50,7 @@ const UNKNOWN_TTL_MS = 60_000
  * - `take` sets a free key, and `claim` does so except in a gap. Both extend the caller's key.
  * - `extend` and `check` never set a key.
  * - `release` deletes the caller's key, or leaves it without an owner for the given time.
- * - `force` deletes the key of the holder with the given fencing token.
+ * - `force` does the same for the holder with the given fencing token.
  */
 type KeyOperation = 'take' | 'claim' | 'extend' | 'check' | 'release' | 'force'
 
@@ -198,7 +198,8 @@ export class PlainKeys {
       case 'forceRelease': {
         // The key goes last. Without it, the holder's renewal could not name the cause of the loss.
         const wasQueued = await onQueue
-        const other = await this.#run(command, 'force', { ...command, ownerToken: '' })
+        const ref = { ...command, ownerToken: '' }
+        const other = await this.#run(command, 'force', ref, command.retainMs)
         return wasQueued || !other
       }
     }

@@ -577,6 +577,23 @@ local function promoteWaiters(nextOwnerToken)
   end
 end
 
+-- Follows the removal of a request. A holder stays without an owner if `retainFor` is positive.
+local function retainOrPromote(request, retainFor, nextOwnerToken)
+  if not (request.grantedAt and retainFor and retainFor > 0) then
+    return promoteWaiters(nextOwnerToken)
+  end
+  -- No client has this owner token, so the request can no longer be renewed or released.
+  request.ownerToken = RETAINED_PREFIX .. string.format('%.0f', request.fencingToken)
+  request.isRetained = true
+  request.claimTimeout = nil
+  grantLock(request, retainFor)
+  insertRequest(request)
+  -- The first waiter sleeps until the holder's previous expiry, which may now be too late.
+  if holderCount < requestCount then
+    notifyOwner(getRequestAt(holderCount))
+  end
+end
+
 local function getLeaseAge(request)
   return now - (request.expiresAt - request.ttl)
 end
@@ -805,25 +822,13 @@ function handlers.release(args, ownerToken, nextOwnerToken)
     return 0, needsTombstone or (retainFor ~= nil and lastToken > 0)
   end
   removeRequest(request, false)
-  if request.grantedAt and retainFor and retainFor > 0 then
-    -- No client has this owner token, so the request can no longer be renewed or released.
-    request.ownerToken = RETAINED_PREFIX .. string.format('%.0f', request.fencingToken)
-    request.isRetained = true
-    request.claimTimeout = nil
-    grantLock(request, retainFor)
-    insertRequest(request)
-    -- The first waiter sleeps until the holder's previous expiry, which may now be too late.
-    if holderCount < requestCount then
-      notifyOwner(getRequestAt(holderCount))
-    end
-  else
-    promoteWaiters(nextOwnerToken)
-  end
+  retainOrPromote(request, retainFor, nextOwnerToken)
   return 1, true
 end
 
 function handlers.forceRelease(args)
   local fencingToken = args[1]
+  local retainFor = args[2] and args[2] + 0
 
   local request = inlineRequest
   if not request and requestCount > 0 then
@@ -836,7 +841,7 @@ function handlers.forceRelease(args)
     addTombstones({ request.ownerToken, FORCE_RELEASED_PREFIX .. request.ownerToken })
   end
   removeRequest(request, true)
-  promoteWaiters()
+  retainOrPromote(request, retainFor)
   notifyOwner(request)
   return 1, true
 end
