@@ -7,6 +7,7 @@ import type {
   BackendEvent,
   CommandResult,
   ConnectionActivity,
+  HolderNeeds,
   PartlyListedBackend,
   QueueSnapshot,
   TaskScheduler,
@@ -78,6 +79,10 @@ export class LazyBackend implements PartlyListedBackend {
 
   resetConnections(isPartial: boolean): Error | void {
     return this.#loaded?.resetConnections?.(isPartial)
+  }
+
+  setHolderNeeds(needs: HolderNeeds): void {
+    this.#loaded?.setHolderNeeds?.(needs)
   }
 
   getActivity(): ConnectionActivity | undefined {

@@ -35,7 +35,12 @@ type Operation =
       readonly retainMs: number
       readonly tombstone: boolean
     }
-  | { readonly op: 'forceRelease'; readonly name: string; readonly position: number }
+  | {
+      readonly op: 'forceRelease'
+      readonly name: string
+      readonly position: number
+      readonly retainMs: number
+    }
 
 type Step = Operation & { readonly advanceMs: number }
 
@@ -86,8 +91,13 @@ const operationArbitrary: fc.Arbitrary<Operation> = fc.oneof(
   {
     weight: 1,
     arbitrary: fc
-      .tuple(refArbitrary, fc.nat(3))
-      .map(([{ name }, position]) => ({ op: 'forceRelease' as const, name, position })),
+      .tuple(refArbitrary, fc.nat(3), fc.oneof(fc.constant(0), durationArbitrary))
+      .map(([{ name }, position, retainMs]) => ({
+        op: 'forceRelease' as const,
+        name,
+        position,
+        retainMs,
+      })),
   },
 )
 
@@ -137,7 +147,7 @@ function apply(
     case 'release':
       return queue.release(step, now, step.retainMs, step.tombstone)
     case 'forceRelease':
-      return queue.forceRelease(step.name, fencingToken, now)
+      return queue.forceRelease(step.name, fencingToken, now, step.retainMs)
   }
 }
 
@@ -248,7 +258,12 @@ test('the table reports exactly the changes that the naive model shows', async (
               ...(step.op === 'acquire' ? step.request : (step as RequestRef)),
               name,
             })
-          if (step.op === 'forceRelease') expect(removed).toEqual(expect.arrayContaining(woken))
+          // A forced release wakes its target, and the first waiter too if it retains that target.
+          const retainedForWaiter = [...retainedTokens, ...current.waiters.slice(0, 1)]
+          if (step.op === 'forceRelease')
+            expect([...removed, ...(step.retainMs > 0 ? retainedForWaiter : [])]).toEqual(
+              expect.arrayContaining(woken),
+            )
           else
             expect(woken).toEqual(
               (step.op === 'release' && stillHolds) || isDetachedGrant

@@ -176,6 +176,11 @@ export class Model {
       ? this.#getQueue(ref.name)[0]
       : this.#find(ref)
     if (!row) return false
+    this.#retainOrRemove(row, retainMs, now)
+    return true
+  }
+
+  #retainOrRemove(row: Row, retainMs: number, now: ClockReading): void {
     const isRetainable = this.#isHolder(row) || this.#hasBug('a waiter is retained')
     const ms = this.#hasBug('a release ignores retainMs') ? 0 : retainMs
     if (isRetainable && ms > 0) {
@@ -190,18 +195,17 @@ export class Model {
       row.isRemoved = true
     }
     this.#grant(now)
-    return true
   }
 
-  forceRelease(name: string, fencingToken: number, now: ClockReading): boolean {
+  forceRelease(name: string, fencingToken: number, now: ClockReading, retainMs = 0): boolean {
     this.#prune(name, now)
     const ignoresToken = this.#hasBug('a force release ignores the fencing token')
     const row = this.#getQueue(name).find(
       (other) => ignoresToken || other.fencingToken === fencingToken,
     )
-    if (row) row.isRemoved = true
     if (row && !row.retained) this.#addTombstone(row.ownerToken, now, true)
-    this.#grant(now)
+    if (row) this.#retainOrRemove(row, retainMs, now)
+    else this.#grant(now)
     return row !== undefined
   }
 

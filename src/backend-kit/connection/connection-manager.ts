@@ -8,6 +8,10 @@
  * another, and the first to finish is used. A new client is reset late, because its latency is
  * unknown, so it hedges its first set-up without a reset.
  *
+ * A holder must reach a promoted server within its lock delay, and resets are too rare for that. So
+ * its set-ups also get a rival each second. A rival lasts only that long, and replaces no other
+ * set-up, so that a server that is only slow still gets its connection.
+ *
  * An open connection that is silent may be slow or dead too, so it races a new set-up: see
  * {@link ConnectionManager.replaceIfDead}.
  */
@@ -37,6 +41,10 @@ export const SETUP_TIMEOUT_MS: number = 30_000
  * primary that has been replaced since. An established client reconnects after the same silence.
  */
 export const FIRST_HEDGE_DELAY_MS: number = REQUEST_TIMEOUT_MS / 4
+/** How long a set-up of a holder may hang before it gets a rival, and how long that rival lasts. */
+export const RIVAL_INTERVAL_MS = 1000
+/** Rivals burden a server that hangs, so they end after this long without a reply. */
+export const MAX_RIVALRY_MS = 60_000
 /** The pause between the failed set-ups of one race. */
 const RACE_RETRY_MS = 250
 /** How long requests in flight may still finish on a connection that has been replaced. */
@@ -62,7 +70,7 @@ const PROTOCOL_MISMATCH_PATTERN =
   /ECONNRESET|EPIPE|no reply$|is closed|connection was closed|to \S+ closed|terminated|disconnected|RESP type|an SSL connection/
 
 /**
- * Opens a connection. Two calls may be in progress at the same time.
+ * Opens a connection. Several calls may be in progress at the same time.
  *
  * @param onLost - Must be called when the connection is lost.
  * @param closing - Aborts when the connection is no longer needed, possibly before it is open.
@@ -82,8 +90,8 @@ interface Setup {
   readonly closing: AbortController
   readonly timeout: Timer
   readonly lookups: LookupTracker
-  /** Whether it was started only as a hedge. Its error is then reported to no request. */
-  readonly isSpeculative: boolean
+  /** The error of a `hedge` or a `rival` is reported to no request. */
+  readonly role: 'awaited' | 'hedge' | 'rival'
 }
 
 interface OpenConnection<Connection> {
@@ -111,14 +119,18 @@ interface Race {
 }
 
 export class ConnectionManager<Connection> {
+  /** Whether set-ups that hang get rivals. See `HolderNeeds.needsConnection`. */
+  isNeededByHolder = false
+
   readonly #connect: ConnectionFactory<Connection>
   readonly #runtime: Pick<Runtime, 'monotonicMs' | 'after'>
   readonly #isFatalConnectionError: (error: unknown) => boolean
   #log: Log | undefined
   readonly #slowReplies = new SlowReplyTracker()
   #current: OpenConnection<Connection> | undefined
-  /** The set-ups in progress, oldest first. There are at most two. */
+  /** The set-ups in progress, oldest first. There are at most two, and a rival. */
   #setups: readonly Setup[] = []
+  #rivalTimer: Timer | undefined
   #firstHedgeTimer: Timer | undefined
   /** Whether a set-up has timed out since the last connection or reset. */
   #hasSetupTimedOut = false
@@ -287,7 +299,7 @@ export class ConnectionManager<Connection> {
     if (!current || (current.race && !race.isPartial)) return this.#giveUp(race)
     current.race = race
     this.#log?.debug(() => `opening another connection: ${describeFailure(race.error)}`)
-    this.#startSetup({ isSpeculative: true })
+    this.#startSetup('hedge')
   }
 
   #giveUp({ error, onDead }: Race): void {
@@ -329,20 +341,22 @@ export class ConnectionManager<Connection> {
     this.#pendingOpen = Promise.withResolvers()
     const { promise } = this.#pendingOpen
     this.#firstHedgeTimer ??= this.#runtime.after(FIRST_HEDGE_DELAY_MS, () =>
-      this.#startSetup({ isSpeculative: true }),
+      this.#startSetup('hedge'),
     )
-    this.#startSetup()
+    this.#startSetup('awaited')
     return promise
   }
 
   /** The set-up whose errors are reported to the waiting requests. */
   get #awaitedSetup(): Setup | undefined {
-    return this.#setups.findLast(({ isSpeculative }) => !isSpeculative)
+    return this.#setups.findLast(({ role }) => role === 'awaited')
   }
 
-  #startSetup({ isSpeculative } = { isSpeculative: false }): void {
+  #startSetup(role: Setup['role']): void {
+    this.#abortRival()
     const [, previousHedge] = this.#setups
-    if (previousHedge) this.#abortSetup(previousHedge)
+    if (previousHedge && role !== 'rival') this.#abortSetup(previousHedge)
+    this.#scheduleRival()
     const closing = new AbortController()
     const onLost = (error: unknown): void => {
       if (this.#current?.closing === closing) this.#closeAndRejectRequests(this.#classify(error))
@@ -356,11 +370,27 @@ export class ConnectionManager<Connection> {
       const error = new BackendError('UNAVAILABLE', `no connection within ${SETUP_TIMEOUT_MS} ms`)
       onLost(this.explainSilence(error))
     })
-    const setup: Setup = { closing, timeout, lookups: new LookupTracker(), isSpeculative }
+    const setup: Setup = { closing, timeout, lookups: new LookupTracker(), role }
     this.#setups = [...this.#setups, setup]
     const connect = async (): Promise<void> =>
       this.#handleOpen(setup, await this.#connect(onLost, closing.signal, onSlow, setup.lookups))
     connect().catch(onLost)
+  }
+
+  #scheduleRival(): void {
+    this.#rivalTimer?.cancel()
+    this.#rivalTimer = this.#runtime.after(RIVAL_INTERVAL_MS, () => {
+      // A DNS lookup cannot be canceled, and more of them would fill Node's thread pool.
+      if (this.#setups.some(({ lookups }) => lookups.pendingHost)) return this.#scheduleRival()
+      this.#abortRival()
+      if (this.isConnecting && this.isNeededByHolder && this.silentMs < MAX_RIVALRY_MS)
+        this.#startSetup('rival')
+    })
+  }
+
+  #abortRival(): void {
+    const newest = this.#setups.at(-1)
+    if (newest?.role === 'rival') this.#abortSetup(newest)
   }
 
   /** Makes a connection error transient once a request has succeeded. */
@@ -374,6 +404,7 @@ export class ConnectionManager<Connection> {
     if (winner.closing.signal.aborted) return
     winner.timeout.cancel()
     this.#firstHedgeTimer?.cancel()
+    this.#rivalTimer?.cancel()
     for (const setup of this.#setups) if (setup !== winner) this.#abortSetup(setup)
     this.#setups = []
     this.#hasSetupTimedOut = false
@@ -408,16 +439,17 @@ export class ConnectionManager<Connection> {
     const hasNewerSetup = setup !== this.#awaitedSetup
     const isTransient = error instanceof BackendError && error.code === 'UNAVAILABLE'
     this.#abortSetup(setup)
+    if (setup.role === 'rival') return
     const race = this.#current?.race
     if (race && !race.isPartial) {
       this.#log?.debug(() => `could not open another connection: ${describeFailure(error)}`)
       // The silent connection may be the last one that this client can get, so it stays. If it has
       // itself used up a connection limit, the second reset closes it.
       this.#runtime.after(RACE_RETRY_MS, () => {
-        if (this.#current?.race === race) this.#startSetup({ isSpeculative: true })
+        if (this.#current?.race === race) this.#startSetup('hedge')
       })
     }
-    if (setup.isSpeculative || (hasNewerSetup && isTransient)) return
+    if (setup.role === 'hedge' || (hasNewerSetup && isTransient)) return
     // Back off only after a failed set-up. An established connection is replaced immediately.
     this.#backoffUntil = this.#runtime.monotonicMs() + RECONNECT_BACKOFF_MS
     this.#lastError = error
@@ -428,6 +460,7 @@ export class ConnectionManager<Connection> {
     this.#setups = this.#setups.filter((other) => other !== setup)
     setup.timeout.cancel()
     setup.closing.abort()
+    if (!this.isConnecting) this.#rivalTimer?.cancel()
   }
 
   #closeAndRejectRequests(error: unknown): void {

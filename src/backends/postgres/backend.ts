@@ -18,6 +18,7 @@ import type {
   BackendEvent,
   CommandResult,
   ConnectionActivity,
+  HolderNeeds,
   QueueSnapshot,
   AcquireResult,
   RequestRef,
@@ -195,6 +196,11 @@ export class PostgresBackend implements Backend {
     )
     this.#connections.replaceIfDead({ error })
     return error
+  }
+
+  setHolderNeeds({ needsConnection, needsEvents }: HolderNeeds): void {
+    this.#connections.isNeededByHolder = needsConnection
+    if (needsEvents && this.#connections.currentConnection) this.#notifications.listenForHolders()
   }
 
   /** The commands for one contended name can be slow while the connection gets replies. */

@@ -6,7 +6,7 @@
  * waiters poll. They also poll if a probe notification that the client sends to itself is lost.
  *
  * Each NOTIFY wakes every session that listens in the database, whatever its channel. A client
- * therefore stops listening once it has neither waiters nor watchers.
+ * therefore stops listening once no waiter, watcher or holder needs it.
  */
 
 import { createHash } from 'node:crypto'
@@ -23,7 +23,7 @@ import type { Connection } from './client.ts'
  * notifications count as unavailable, and waiters poll.
  */
 const PROBE_TIMEOUT_MS = 1000
-/** A client listens until such a period has passed without a waiter, because another often follows. */
+/** A client listens until such a period has passed without a need, because another often follows. */
 const IDLE_PERIOD_MS = 4000
 
 /** Uses a hash of the schema's name, because a channel's name is limited to 63 bytes too. */
@@ -55,7 +55,7 @@ export class Notifications {
   /** The event that makes each waiter poll, by its owner token. */
   readonly #waiters = new Map<string, BackendEvent>()
   #idleTimer: Timer | undefined
-  #hasWaitedInPeriod = false
+  #wasNeededInPeriod = false
 
   constructor(runtime: Runtime, connections: ConnectionManager<Connection>, schemaName: string) {
     this.announcementChannel = getAnnouncementChannel(schemaName)
@@ -101,8 +101,19 @@ export class Notifications {
    */
   addWaiter({ name, ownerToken }: RequestRef, fencingToken: number): void {
     this.#waiters.set(ownerToken, { type: 'request-changed', name, fencingToken })
-    this.#hasWaitedInPeriod = true
+    this.#wasNeededInPeriod = true
     this.#startListening().catch(() => {})
+  }
+
+  /** Listens for forced releases. A failure is ignored, since the next call tries again. */
+  listenForHolders(): void {
+    this.#wasNeededInPeriod = true
+    if (this.#listenPromise) return
+    // A forced release before LISTEN would be a lost wakeup.
+    this.#startListening().then(
+      () => this.#listeners.emit({ type: 'resync' }),
+      () => {},
+    )
   }
 
   removeWaiter({ ownerToken }: RequestRef): void {
@@ -181,9 +192,9 @@ export class Notifications {
 
   #unlistenWhenIdle(connection: Connection): void {
     this.#idleTimer?.cancel()
-    this.#hasWaitedInPeriod = this.#waiters.size > 0
+    this.#wasNeededInPeriod = this.#waiters.size > 0
     this.#idleTimer = this.#runtime.after(IDLE_PERIOD_MS, () => {
-      if (this.#hasWaitedInPeriod || !this.#watchers.isEmpty)
+      if (this.#wasNeededInPeriod || !this.#watchers.isEmpty)
         return this.#unlistenWhenIdle(connection)
       for (const channel of [this.channel, this.announcementChannel])
         // After a failure, the session merely keeps listening.

@@ -21,6 +21,7 @@ import type {
   Command,
   ConnectionActivity,
   Diagnostic,
+  HolderNeeds,
   BackendEvent,
   CommandResult,
   QueueSnapshot,
@@ -175,8 +176,9 @@ export class RedisBackend implements PartlyListedBackend {
         () => this.#handleCommandConnectionClose(),
         async (events, closing) => {
           let checks: ServerChecks | undefined
-          const forgetNodes = (): void => {
+          const forgetNodes = (address?: string): void => {
             checks?.forgetAll()
+            if (checks) this.#notifications.handleNodeLoss(address)
             nodeLost()
           }
           const opened = await client
@@ -448,6 +450,12 @@ export class RedisBackend implements PartlyListedBackend {
     for (const each of racers)
       each.replaceIfDead({ error, isPartial: this.#isOutagePartial, onDead })
     return error
+  }
+
+  setHolderNeeds({ needsConnection, needsEvents }: HolderNeeds): void {
+    for (const each of this.#allCommandConnections) each.isNeededByHolder = needsConnection
+    if (needsEvents && this.#commandConnection.currentConnection)
+      this.#notifications.subscribeToInbox()
   }
 
   get #allCommandConnections(): ConnectionManager<Connection>[] {

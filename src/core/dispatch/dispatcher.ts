@@ -19,6 +19,7 @@ import type {
   Command,
   CommandResult,
   Diagnostic,
+  HolderNeeds,
   QueueSnapshot,
 } from '../../contract.ts'
 import { isServerError, isTimeout } from '../../errors/backoff.ts'
@@ -296,6 +297,11 @@ export class Dispatcher {
   /** See `Backend.announce`. It bypasses flow control, because nothing waits for its reply. */
   announce(name: string): void {
     runInBackground(() => this.#backend.announce?.(name))
+  }
+
+  /** See `Backend.setHolderNeeds`. */
+  setHolderNeeds(needs: HolderNeeds): void {
+    runInBackground(() => this.#backend.setHolderNeeds?.(needs))
   }
 
   /** Returns a function that fetches the next page of a listing. */

@@ -20,7 +20,8 @@
  * ```
  *
  * The race starts sooner for a short `ttl` or `wait`. It starts later, at up to 4.5 s, after slow
- * replies and on a connection that has had no reply yet.
+ * replies and on a connection that has had no reply yet. While the client holds a lock, a set-up that
+ * hangs also gets a rival each second (`HolderNeeds`).
  */
 
 import { isTry } from '../../command.ts'

@@ -1,11 +1,11 @@
 /**
  * Checks once a second that held locks still exist on the server. If an operator flushes the keys,
  * drops the tables or removes the directory, another client can acquire a lock at once, and its
- * holder would otherwise not notice until the next renewal.
+ * holder would otherwise not notice until the next renewal. The check also finds a forced release.
  */
 
 import { DATA_LOSS_CHECK_INTERVAL_MS, type RequestRef } from '../../contract.ts'
-import { latest, type LeaseInstant } from '../../runtime/instant.ts'
+import { latest, type LeaseInstant, msBetween } from '../../runtime/instant.ts'
 import type { Timing } from '../../runtime/timing.ts'
 import { Heap, type HeapNode } from '../../util/heap.ts'
 import type { Call } from '../dispatch/call.ts'
@@ -85,7 +85,8 @@ export class DataLossMonitor {
 
   #check(): void {
     this.#isCheckScheduled = false
-    if (this.#locks.size === 0) return
+    if (this.#locks.size === 0)
+      return this.#dispatcher.setHolderNeeds({ needsConnection: false, needsEvents: false })
     this.#scheduleCheck()
     if (this.#probes.some(({ isQueued }) => isQueued)) return
     const selected: HeapNode<Entry, LeaseInstant>[] = []
@@ -96,6 +97,11 @@ export class DataLossMonitor {
       if (renewedAt > node.key) this.#setSeenAt(node.value, renewedAt)
       else selected.push(node)
     }
+    // A lock that was granted a moment ago is probably released before a probe could help.
+    const unprobed = this.#locks.first
+    const unseenMs = unprobed ? msBetween(unprobed.key, this.#timing.clock.now()) : 0
+    const needsEvents = unseenMs > DATA_LOSS_CHECK_INTERVAL_MS / 2
+    this.#dispatcher.setHolderNeeds({ needsConnection: true, needsEvents })
     for (const { value, key } of selected) this.#setSeenAt(value, key)
     this.#hasReportedLoss = false
     // A renewal reveals a loss too. On a slow server, a probe behind it would delay the next one.

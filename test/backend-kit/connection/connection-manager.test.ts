@@ -1,9 +1,12 @@
-import { expect, test, vi } from 'vitest'
+import { describe, expect, test, vi } from 'vitest'
 import {
   ConnectionManager,
   FIRST_HEDGE_DELAY_MS,
+  MAX_RIVALRY_MS,
+  RIVAL_INTERVAL_MS,
   SETUP_TIMEOUT_MS,
 } from '../../../src/backend-kit/connection/connection-manager.ts'
+import type { LookupTracker } from '../../../src/backend-kit/connection/lookup-tracker.ts'
 import { BackendError } from '../../../src/errors/errors.ts'
 import { simulatedTime } from '../../../src/testing/simulated.ts'
 
@@ -11,6 +14,7 @@ const NO_REPLY = new BackendError('UNAVAILABLE', 'unresponsive')
 
 interface ManualSetup {
   readonly closing: AbortSignal
+  readonly lookups: LookupTracker
   finish(): void
   fail(error: BackendError): void
 }
@@ -21,10 +25,10 @@ function createManager() {
   const setups: ManualSetup[] = []
   const manager = new ConnectionManager<number>(
     time.runtime(),
-    (_, closing) =>
+    (_, closing, _onSlow, lookups) =>
       new Promise((resolve, fail) => {
         const index = setups.length
-        setups.push({ closing, finish: () => resolve(index), fail })
+        setups.push({ closing, lookups, finish: () => resolve(index), fail })
       }),
   )
   /** Resolves with the connection that a request was sent on, or with its error. */
@@ -191,4 +195,83 @@ test('a long outage has a moment without a set-up, in which the process can exit
   const result = request()
   setups.at(-1)!.finish()
   expect(await result).toBe(setups.length - 1)
+})
+
+describe('a set-up that hangs', () => {
+  /** Loses a connection that has had a reply. Set-up 1 then hangs, and a request waits for it. */
+  async function loseConnection(isNeededByHolder = true) {
+    const fixture = createManager()
+    const { manager, request, setups } = fixture
+    const first = request()
+    setups[0]!.finish()
+    await first
+    manager.isNeededByHolder = isNeededByHolder
+    manager.disconnect(NO_REPLY)
+    return { ...fixture, result: request() }
+  }
+
+  test('gets a fresh rival each second while the client holds a lock', async () => {
+    const { time, setups, result, listLiveSetups } = await loseConnection()
+    for (const rival of [2, 3, 4]) {
+      await time.advance(RIVAL_INTERVAL_MS)
+      expect(listLiveSetups()).toEqual([1, rival])
+    }
+    setups[4]!.finish()
+    expect(await result).toBe(4)
+    await time.advance(10 * RIVAL_INTERVAL_MS)
+    expect([setups.length, listLiveSetups()]).toEqual([5, [4]])
+  })
+
+  test('gets none while the client is idle', async () => {
+    const { time, setups } = await loseConnection(false)
+    await time.advance(SETUP_TIMEOUT_MS - 1)
+    expect(setups).toHaveLength(2)
+  })
+
+  test('loses its rival with the last lock', async () => {
+    const { time, manager, listLiveSetups } = await loseConnection()
+    await time.advance(RIVAL_INTERVAL_MS)
+    manager.isNeededByHolder = false
+    await time.advance(RIVAL_INTERVAL_MS)
+    expect(listLiveSetups()).toEqual([1])
+  })
+
+  test('is overtaken by a hedge that needs longer than a rival lasts', async () => {
+    const { time, setups, manager, request, listLiveSetups } = await loseConnection()
+    manager.reset(NO_REPLY)
+    const result = request()
+    await time.advance(3 * RIVAL_INTERVAL_MS)
+    expect(listLiveSetups()).toEqual([1, 2, 5])
+    setups[2]!.finish()
+    expect(await result).toBe(2)
+  })
+
+  test('keeps its requests waiting if a rival is refused, and gets the next rival', async () => {
+    const { time, setups, result } = await loseConnection()
+    await time.advance(RIVAL_INTERVAL_MS)
+    setups[2]!.fail(new BackendError('UNAVAILABLE', 'too many connections'))
+    await time.advance(RIVAL_INTERVAL_MS)
+    setups[3]!.finish()
+    expect(await result).toBe(3)
+  })
+
+  test('gets no rival during its DNS lookup', async () => {
+    const { time, setups, listLiveSetups } = await loseConnection()
+    const lookup = Promise.withResolvers<void>()
+    void setups[1]!.lookups.track('db.example', lookup.promise)
+    await time.advance(5 * RIVAL_INTERVAL_MS)
+    expect(listLiveSetups()).toEqual([1])
+    lookup.resolve()
+    await time.advance(RIVAL_INTERVAL_MS)
+    expect(listLiveSetups()).toEqual([1, 2])
+  })
+
+  test('gets no more rivals after a long silence', async () => {
+    const { time, setups, request } = await loseConnection()
+    await time.advance(MAX_RIVALRY_MS)
+    const count = setups.length
+    void request()
+    await time.advance(SETUP_TIMEOUT_MS - 1)
+    expect(setups).toHaveLength(count + 1)
+  })
 })

@@ -118,6 +118,17 @@ describe.for(['ioredis', 'node-redis'] as const)('with %s', (driver) => {
     expect(await listMarkers(promoted)).toHaveLength(1)
   })
 
+  test('a lost cluster node makes the holders check their locks', async () => {
+    const cluster = closeAfterTest(await ClusterGroup.start({ downMs: 60_000 }))
+    const { backend, acquireAll } = open(cluster.url, driver)
+    await acquireAll()
+    const types: string[] = []
+    backend.subscribe(({ type }) => types.push(type))
+    await (await cluster.primaryOf('holdfast:{n0}')).kill()
+    await expect.poll(() => types).toContain('failover')
+    expect(types).toContain('resync')
+  })
+
   test('a restarted cluster node is reported when it serves again', async () => {
     const { server, url } = closeAfterTest(await startSingleNodeCluster())
     const client = open(url, driver)

@@ -2,7 +2,7 @@
 
 import { expect, test } from 'vitest'
 import { memoryBackend } from '../../../src/backends/memory/index.ts'
-import type { Backend, BackendEvent, Command } from '../../../src/contract.ts'
+import type { Backend, BackendEvent, Command, HolderNeeds } from '../../../src/contract.ts'
 import { BackendError } from '../../../src/errors/errors.ts'
 import { connect, type Locks } from '../../../src/index.ts'
 import { type Clocks, sleepFor } from '../../../src/runtime/runtime.ts'
@@ -239,4 +239,23 @@ test('the release of a resent acquire leaves a tombstone, even if the server has
   store = memoryBackend({ clocks })
   expect(await time.runUntilSettled(lease.release())).toBe('lost')
   expect([acquireCount, releases.map(({ tombstone }) => tombstone)]).toEqual([2, [true]])
+})
+
+test('the backend learns while locks are held, and while they are too many to probe', async () => {
+  const time = simulatedTime()
+  let needs: HolderNeeds | undefined
+  const { backend } = createVolatileServer(time.runtime())
+  const setHolderNeeds = (each: HolderNeeds): void => void (needs = each)
+  const locks = connect({ ...backend, setHolderNeeds }, { runtime: time.runtime() })
+  const names = Array.from({ length: 10 }, (_, index) => `name-${index}`)
+  const probed = await locks.acquire(names)
+  await time.advance(1900)
+  const extra = await locks.acquire('extra')
+  await time.advance(100)
+  expect(needs).toEqual({ needsConnection: true, needsEvents: false })
+  await time.advance(1000)
+  expect(needs).toEqual({ needsConnection: true, needsEvents: true })
+  await Promise.all([probed.release(), extra.release()])
+  await time.advance(1000)
+  expect(needs).toEqual({ needsConnection: false, needsEvents: false })
 })

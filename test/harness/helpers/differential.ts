@@ -70,7 +70,7 @@ type GeneratedCommand =
       readonly retainMs: number
       readonly tombstone?: boolean
     })
-  | (RequestSelector & { readonly op: 'forceRelease' })
+  | (RequestSelector & { readonly op: 'forceRelease'; readonly retainMs?: number })
 
 export type Step =
   /** One batch of commands. */
@@ -114,7 +114,10 @@ const otherCommand: fc.Arbitrary<GeneratedCommand> = fc.oneof(
       tombstone: rarelyTrue,
     }),
   },
-  { weight: 1, arbitrary: fc.record({ op: fc.constant('forceRelease' as const), ...selector }) },
+  {
+    weight: 1,
+    arbitrary: fc.record({ op: fc.constant('forceRelease' as const), ...selector, retainMs }),
+  },
 )
 const batchArbitrary = (command: fc.Arbitrary<GeneratedCommand>): fc.Arbitrary<Step> =>
   fc.record({ process: fc.nat(2), request: fc.array(command, { minLength: 1, maxLength: 6 }) })
@@ -356,6 +359,8 @@ class LockstepRunner {
           op: 'forceRelease',
           name,
           fencingToken: this.#fencingTokens.get(ref.ownerToken) ?? 1,
+          // The log of `file:` has no retention after a forced release.
+          retainMs: this.#system.isLog ? 0 : (generated.retainMs ?? 0),
         }
     }
   }

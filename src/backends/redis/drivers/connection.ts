@@ -40,8 +40,12 @@ export interface ConnectionEvents {
   lost(error: BackendError): void
   /** Reports why the set-up has not finished yet. The set-up continues. */
   slow?(error: BackendError): void
-  /** Reports that the connection to one node of a cluster has ended. The others stay in use. */
-  nodeLost?(): void
+  /**
+   * Reports that the connection to one node of a cluster has ended. The others stay in use.
+   *
+   * @param address - Identifies the node, if the driver tells which one it is.
+   */
+  nodeLost?(address?: string): void
 }
 
 /** An open connection. Replies are numbers, strings, or arrays of them. */

@@ -387,7 +387,9 @@ async function openIoRedis(
   let nodeError: Error | undefined
   connection.on('node error', (error: Error) => (nodeError = error))
   connection.on('+node', ignoreAskingErrors)
-  connection.on('-node', () => events.nodeLost?.())
+  connection.on('-node', ({ options }: IoRedisConnection) =>
+    events.nodeLost?.(formatSocketAddress(options)),
+  )
   connection.on('connect', () => connection.stream?.unref())
   // Leave the `data` listener first: a message can end a lease, and `catchParserErrors`
   // would hide an exception of the application's abort listener.

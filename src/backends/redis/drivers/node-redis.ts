@@ -404,8 +404,8 @@ async function openNodeRedis(
     if (isReady && !connection.isOpen && !closing.aborted) events.lost(toRedisBackendError(error))
   })
   if (connection.nodeClient) {
-    const handleNodeError = (error: Error): void => {
-      events.nodeLost?.()
+    const handleNodeError = (error: Error, node?: { host: string; port: number }): void => {
+      events.nodeLost?.(node && `${node.host}:${node.port}`)
       if (!isLoginError(error)) return
       loginError = error
       // node-redis would repeat the login forever, and send commands as `default` each time.

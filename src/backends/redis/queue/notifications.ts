@@ -7,9 +7,16 @@ import type { ConnectionManager } from '../../../backend-kit/connection/connecti
 import { closedError } from '../../../backend-kit/errors.ts'
 import { Listeners } from '../../../backend-kit/listeners.ts'
 import { Watchers } from '../../../backend-kit/watchers.ts'
-import type { BackendEvent, NewServerEvent, Command, RequestRef } from '../../../contract.ts'
+import {
+  type BackendEvent,
+  type Command,
+  LOCK_DELAY_MS,
+  type NewServerEvent,
+  type RequestRef,
+} from '../../../contract.ts'
 import { BackendError } from '../../../errors/errors.ts'
 import type { Runtime, Timer } from '../../../runtime/runtime.ts'
+import { ExpiringSet } from '../../../util/expiring-set.ts'
 import type { Connection } from '../drivers/connection.ts'
 import type { KeyBuilder } from './keys.ts'
 
@@ -45,6 +52,8 @@ export class Notifications {
    * Replaced after a lost command connection, so that an interrupted attempt causes no backoff.
    */
   #announcements = { subscribeAt: -Infinity }
+  /** The cluster nodes that are down. Each failed attempt to reach one reports it again. */
+  readonly #lostNodes: ExpiringSet
   #lastEventAt = -Infinity
   /** Runs while a waiter's grant event has not arrived. See `untrackAndCheckSubscription`. */
   #missedEventTimer: Timer | undefined
@@ -63,6 +72,7 @@ export class Notifications {
   ) {
     this.#keyBuilder = keyBuilder
     this.#runtime = runtime
+    this.#lostNodes = new ExpiringSet(runtime, LOCK_DELAY_MS)
     this.inboxChannel = keyBuilder.getInboxChannel(runtime.token())
     this.#pubSubConnection = open(
       (message) => this.#handleMessage(message),
@@ -101,12 +111,17 @@ export class Notifications {
     return this.#failureCount > 0
   }
 
-  /**
-   * Records that a request is waiting, and subscribes if necessary. Subscribing lazily saves
-   * uncontended locks a second connection. A failed subscription is retried after a backoff.
-   */
+  /** Records that a request is waiting, and subscribes if necessary. */
   trackWaiterAndSubscribe({ ownerToken }: RequestRef): void {
     this.#waitingReplyTimeByOwner.set(ownerToken, this.#runtime.monotonicMs())
+    this.subscribeToInbox()
+  }
+
+  /**
+   * Subscribes if necessary. Subscribing lazily saves uncontended locks a second connection. A
+   * failed subscription is retried after a backoff.
+   */
+  subscribeToInbox(): void {
     if (this.#subscription) return
     const subscription = this.#pubSubConnection
       .use((connection) => connection.subscribe(this.inboxChannel))
@@ -179,6 +194,13 @@ export class Notifications {
     this.#announcements = { subscribeAt: -Infinity }
     this.#pubSubConnection.disconnect(unresponsiveError())
     this.#listeners.emit({ type: 'resync' })
+  }
+
+  /** Does the same for one node of a cluster, once for each of its outages. */
+  handleNodeLoss(address = ''): void {
+    const isNewOutage = !this.#lostNodes.has(address)
+    this.#lostNodes.add(address)
+    if (isNewOutage) this.#listeners.emit({ type: 'resync' })
   }
 
   /** Reports that commands may reach another server from now on. */

@@ -841,8 +841,8 @@ function handlers.forceRelease(args)
     addTombstones({ request.ownerToken, FORCE_RELEASED_PREFIX .. request.ownerToken })
   end
   removeRequest(request, true)
-  retainOrPromote(request, retainFor)
   notifyOwner(request)
+  retainOrPromote(request, retainFor)
   return 1, true
 end
 

@@ -1,4 +1,4 @@
-/** A grant without an event shows that a subscription is dead, but says nothing about a later one. */
+/** When the Redis backend replaces its subscription, and when it makes all requests poll. */
 
 import { expect, test } from 'vitest'
 import { ConnectionManager } from '../../../src/backend-kit/connection/connection-manager.ts'
@@ -54,4 +54,20 @@ test.for([
   await time.advance(2000)
   expect(closings.map(({ aborted }) => aborted)).toEqual([isReset])
   notifications.close()
+})
+
+test('each outage of a cluster node causes one resync', async () => {
+  const { time, notifications } = setUp()
+  let resyncCount = 0
+  notifications.subscribe(() => (resyncCount += 1))
+  for (let attempt = 0; attempt < 60; attempt += 1) {
+    notifications.handleNodeLoss('a:6379')
+    await time.advance(1000)
+  }
+  expect(resyncCount).toBe(1)
+  notifications.handleNodeLoss('b:6379')
+  expect(resyncCount).toBe(2)
+  await time.advance(2000)
+  notifications.handleNodeLoss('a:6379')
+  expect(resyncCount).toBe(3)
 })
