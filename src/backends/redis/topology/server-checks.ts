@@ -5,6 +5,10 @@
  * A connection can outlive what was checked: a replica is promoted, a primary is demoted, a proxy
  * switches to another server, or a cluster client reconnects to a node by itself. So the check is
  * repeated after each failure, and once a second.
+ *
+ * A script relies on one check: a recent one, even if that is still in flight, or else a new one
+ * right behind it. A later check may be at the end of a long pipeline, and waiting for it would make
+ * a working connection look silent. Only a failure or a redirect makes a script wait for another.
  */
 
 import type { Clocks } from '../../../runtime/runtime.ts'
@@ -18,10 +22,17 @@ const CHECK_INTERVAL_MS = 950
 /** Judges a server. If it rejects, so do the scripts that wait for the check. */
 type Examine = (shard: Shard, info: ServerInfo) => Promise<void>
 
+interface Check {
+  /** The scripts that are sent before this time rely on the check. */
+  readonly validUntil: number
+  /** Resolves with whether the check has passed. See `#checkServer`. */
+  readonly result: Promise<boolean>
+  hasPassed: boolean
+}
+
+/** Lasts until the next failure, so a script whose state was replaced cannot rely on its check. */
 interface ServerState {
-  isChecked: boolean
-  nextCheckAt: number
-  pendingCheck: Promise<void> | undefined
+  latestCheck: Check | undefined
 }
 
 export class ServerChecks {
@@ -40,8 +51,8 @@ export class ServerChecks {
   }
 
   /** Checks a server ahead of its first script. */
-  checkNow(key: string): Promise<void> {
-    return this.#check(this.#getState(key), key, false)
+  async checkNow(key: string): Promise<void> {
+    await this.#startCheck(this.#getState(key), key, false).result
   }
 
   /** Makes each server wait for a new check, which includes the scripts in flight. */
@@ -53,15 +64,13 @@ export class ServerChecks {
     const key = keys[0] ?? ''
     const state = this.#getState(key)
     const reply = this.#connection.run(script, keys, args, onSent)
-    const isDue = !state.isChecked || this.#clocks.monotonicMs() >= state.nextCheckAt
-    // A check that fails also closes the connection, or is repeated for the reply.
-    if (isDue) this.#check(state, key, false).catch(() => {})
+    const check = this.#findRecentCheck(state) ?? this.#startCheck(state, key, false)
     return reply.then(
       (result) => {
         // A cluster client may have sent the script to another node.
         const current = this.#getState(key)
-        if (current.isChecked && !current.pendingCheck) return result
-        return this.#awaitCheck(current, key).then(() => result)
+        const relevant = current === state ? check : this.#findRecentCheck(current)
+        return relevant?.hasPassed ? result : this.#awaitCheck(relevant, key).then(() => result)
       },
       (error: unknown) => {
         this.#states.delete(findNode(this.#connection, key))
@@ -70,26 +79,35 @@ export class ServerChecks {
     )
   }
 
-  async #awaitCheck(state: ServerState, key: string): Promise<void> {
-    await state.pendingCheck
-    if (!state.isChecked) await this.#check(state, key, true)
+  async #awaitCheck(check: Check | undefined, key: string): Promise<void> {
+    if (await check?.result) return
+    const state = this.#getState(key)
+    await (this.#findRecentCheck(state) ?? this.#startCheck(state, key, true)).result
   }
 
-  #check(state: ServerState, key: string, isLastTry: boolean): Promise<void> {
-    if (state.pendingCheck) return state.pendingCheck
-    state.nextCheckAt = this.#clocks.monotonicMs() + CHECK_INTERVAL_MS
-    state.isChecked = false
-    return (state.pendingCheck = this.#checkServer(key, isLastTry)
-      .then((isChecked) => void (state.isChecked = isChecked))
-      .finally(() => (state.pendingCheck = undefined)))
+  #findRecentCheck({ latestCheck }: ServerState): Check | undefined {
+    const isRecent = latestCheck && this.#clocks.monotonicMs() < latestCheck.validUntil
+    return isRecent ? latestCheck : undefined
+  }
+
+  #startCheck(state: ServerState, key: string, isLastTry: boolean): Check {
+    const shard = new Shard(this.#connection, key, this.#namespace)
+    const validUntil = this.#clocks.monotonicMs() + CHECK_INTERVAL_MS
+    const check = { validUntil, result: this.#checkServer(shard, isLastTry), hasPassed: false }
+    const settle = (hasPassed: boolean): void => {
+      check.hasPassed = hasPassed
+      if (!hasPassed) this.#states.delete(shard.address)
+    }
+    // The scripts that already wait get the error, and the later replies repeat the check.
+    check.result.then(settle, () => settle(false))
+    return (state.latestCheck = check)
   }
 
   /**
    * @param isLastTry - Set if the server has just run a script, so that it is ready.
    * @returns Whether the result holds until the next check. A replica may be promoted at any time.
    */
-  async #checkServer(key: string, isLastTry: boolean): Promise<boolean> {
-    const shard = new Shard(this.#connection, key, this.#namespace)
+  async #checkServer(shard: Shard, isLastTry: boolean): Promise<boolean> {
     let info: ServerInfo
     try {
       info = await shard.readInfo()
@@ -108,7 +126,7 @@ export class ServerChecks {
     const address = findNode(this.#connection, key)
     let state = this.#states.get(address)
     if (!state) {
-      state = { isChecked: false, nextCheckAt: -Infinity, pendingCheck: undefined }
+      state = { latestCheck: undefined }
       this.#states.set(address, state)
     }
     return state
