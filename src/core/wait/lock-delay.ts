@@ -9,6 +9,7 @@
 
 import { LOCK_DELAY_MS, type NewServerEvent } from '../../contract.ts'
 import { DISTANT_PAST, NEVER, type TimeoutInstant } from '../../runtime/instant.ts'
+import { sleepDespiteFakeTimers } from '../../runtime/runtime.ts'
 import type { Timing } from '../../runtime/timing.ts'
 import { formatDuration } from '../../util/format.ts'
 
@@ -37,7 +38,9 @@ export class LockDelay {
 
   start({ ageMs, serves, pendingEvidence }: NewServerEvent): void {
     if (ageMs >= LOCK_DELAY_MS) return
-    const end = pendingEvidence ?? this.#timing.sleep(LOCK_DELAY_MS - ageMs, undefined, false)
+    // The earlier holders stop in real time, whatever a test does to the timers of this process.
+    const end =
+      pendingEvidence ?? sleepDespiteFakeTimers(this.#timing.runtime, LOCK_DELAY_MS - ageMs)
     const delay: Delay = {
       isConfirmed: !pendingEvidence,
       serves,
