@@ -6,8 +6,10 @@
  * conditional on a server that a read has shown, because a proxy can switch servers at any time.
  */
 
+import { isPossibleMarkerAge } from '../../backend-kit/marker-age.ts'
 import { createSerialExecutor } from '../../backend-kit/serial-executor.ts'
 import { LOCK_DELAY_MS, type NewServerEvent } from '../../contract.ts'
+import { realRuntime, sleepDespiteFakeTimers } from '../../runtime/runtime.ts'
 import { type ServerRow, STARTED_AFTER_SQL, toMarkerWrite } from './statements.ts'
 import type { Query } from './table.ts'
 import type { Topology } from './topology.ts'
@@ -20,8 +22,16 @@ interface Identity {
 }
 
 interface Marker extends Identity {
-  /** When a client first saw the server in this role, by its clock, or 0 for the first server. */
+  /**
+   * When a client first saw the server in this role, by its clock, or 0 for the first server. It
+   * orders the markers, so it increases even if that clock is behind.
+   */
   readonly seenAt: number
+  /**
+   * When the delay began, if not at `seenAt`, or 0 once it has ended: see `marker-age.ts`. An older
+   * client removes this field. Restoring it would make the two rewrite the marker in turns.
+   */
+  readonly delayedAt: number | undefined
 }
 
 export interface NewServerDetectorDeps {
@@ -46,6 +56,10 @@ export class NewServerDetector {
   #saving: Promise<unknown> | undefined
   /** Whether this client writes locks. Others must not write either: they may be on a replica. */
   #isWriter = false
+  /** When a read last showed a known marker, on the monotonic clock. */
+  #confirmedAt = -Infinity
+  /** The last delay of this client, until the client has recorded its end. */
+  #delay: { hasEnded: boolean } | undefined
 
   constructor(deps: NewServerDetectorDeps) {
     this.#deps = deps
@@ -60,8 +74,11 @@ export class NewServerDetector {
     return [...this.#checked.keys()]
   }
 
-  isChecked({ server, marker }: ServerRow): boolean {
-    return this.#checked.get(server) === marker
+  /** Notes a read, and returns whether it needs no {@link check}. */
+  confirm({ server, marker }: ServerRow): boolean {
+    if (this.#checked.get(server) !== marker) return false
+    this.#confirmedAt = realRuntime.monotonicMs()
+    return true
   }
 
   /** Repeats the checks, because two servers behind one address may have looked like two shards. */
@@ -77,7 +94,7 @@ export class NewServerDetector {
    */
   check(row: ServerRow, initialTopology: Topology | undefined): Promise<void> {
     return this.#serialize(async () => {
-      if (this.isChecked(row)) return
+      if (this.confirm(row)) return
       if (this.#checked.size === 0) this.#topology = initialTopology
       else if (!this.#checked.has(row.server) || !this.#isAsExpected(row))
         this.#topology = await this.#deps.readTopology()
@@ -86,6 +103,7 @@ export class NewServerDetector {
       if (this.#topology)
         await this.#compare(this.#isAsExpected(row) ? row : await this.#deps.readServer())
       this.#checked.set(row.server, row.marker)
+      this.#confirmedAt = realRuntime.monotonicMs()
       // A holder must learn of its loss even while writes wait for a semi-synchronous replica.
       if (this.#isWriter) void this.saveMarker()
     })
@@ -94,6 +112,11 @@ export class NewServerDetector {
   /** Updates the marker if necessary. Called before each write of a lock, and never rejects. */
   saveMarker(): Promise<unknown> | undefined {
     this.#isWriter = true
+    if (this.#delay?.hasEnded && this.#expected) {
+      const stored = this.#unsaved ? this.#unsaved.replaces : JSON.stringify(this.#expected)
+      this.#expect({ ...this.#expected, delayedAt: 0 }, stored)
+      this.#delay = undefined
+    }
     if (!this.#unsaved) return this.#saving
     const statement = toMarkerWrite(this.#deps.table, this.#unsaved)
     this.#unsaved = undefined
@@ -128,28 +151,59 @@ export class NewServerDetector {
     const identity = this.#identify(row)
     const latest = this.#getLatest(parseMarker(row.marker))
     const nowMs = Math.floor(Number(row.now))
-    let seenAt = latest[0]?.seenAt ?? 0
-    for (const marker of latest)
-      if (await this.#hasReplaced(identity, marker)) seenAt = Math.max(nowMs, marker.seenAt + 1)
+    let marker = { ...identity, seenAt: latest[0]?.seenAt ?? 0, delayedAt: latest[0]?.delayedAt }
+    for (const each of latest)
+      if (await this.#hasReplaced(identity, each)) marker = createNextMarker(identity, each, nowMs)
 
-    const [previous, marker] = [this.#expected, { ...identity, seenAt }]
-    const text = JSON.stringify(marker)
-    this.#expected = marker
-    this.#unsaved = text === row.marker ? undefined : { text, replaces: row.marker }
-    // A clock that was set back must not delay each new client until it has caught up.
-    const ageMs = Math.abs(nowMs - seenAt)
-    if (previous ? isLaterEvent(marker, previous) : ageMs < LOCK_DELAY_MS) {
+    const previous = this.#expected
+    if (previous && !isLaterEvent(marker, previous)) return this.#expect(marker, row.marker)
+    const storedAgeMs = this.#getAgeMs(marker, nowMs)
+    this.#expect(storedAgeMs === undefined ? { ...marker, delayedAt: nowMs } : marker, row.marker)
+    const ageMs = storedAgeMs ?? 0
+    this.#delay = ageMs < LOCK_DELAY_MS ? startDelay(ageMs) : undefined
+    if (previous || this.#delay) {
       this.#checked.clear()
       this.#deps.emit({ type: 'new-server', ageMs })
     }
   }
 
+  #expect(marker: Marker, stored: string | null): void {
+    const text = JSON.stringify(marker)
+    this.#expected = marker
+    this.#unsaved = text === stored ? undefined : { text, replaces: stored }
+  }
+
+  /** Returns `undefined` if the marker's date is impossible. */
+  #getAgeMs({ seenAt, delayedAt = seenAt }: Marker, nowMs: number): number | undefined {
+    const ageMs = nowMs - delayedAt
+    const sinceUnmarkedMs = this.#expected
+      ? realRuntime.monotonicMs() - this.#confirmedAt
+      : Infinity
+    return delayedAt === 0 || isPossibleMarkerAge(ageMs, sinceUnmarkedMs) ? ageMs : undefined
+  }
+
   async #hasReplaced({ server, run }: Identity, marker: Marker): Promise<boolean> {
     if (server !== marker.server) return true
     if (run === marker.run || marker.run === 0) return false
+    // Only a restart lowers the run, after the clock was set back.
+    if (run !== 0 && run < marker.run) return true
     // The run also changes with the settings, and after 16 million calls of UUID_SHORT().
     return (await this.#deps.query(STARTED_AFTER_SQL, [marker.run])).length > 0
   }
+}
+
+/** On a clock that is behind, the step is so large that {@link isLaterEvent} sees a failback. */
+function createNextMarker(identity: Identity, previous: Marker, nowMs: number): Marker {
+  if (nowMs > previous.seenAt) return { ...identity, seenAt: nowMs, delayedAt: undefined }
+  return { ...identity, seenAt: previous.seenAt + LOCK_DELAY_MS, delayedAt: nowMs }
+}
+
+function startDelay(ageMs: number): { hasEnded: boolean } {
+  const delay = { hasEnded: false }
+  void sleepDespiteFakeTimers(realRuntime, LOCK_DELAY_MS - ageMs).then(
+    () => (delay.hasEnded = true),
+  )
+  return delay
 }
 
 function isSameRun(left: Identity, right: Identity): boolean {
@@ -163,9 +217,9 @@ function isLaterEvent(marker: Marker, previous: Marker): boolean {
 
 function parseMarker(text: string | null): Marker | undefined {
   try {
-    const { server, run, seenAt } = JSON.parse(text ?? '') as Marker
-    if (typeof server === 'string' && [run, seenAt].every(Number.isSafeInteger))
-      return { server, run, seenAt }
+    const { server, run, seenAt, delayedAt } = JSON.parse(text ?? '') as Marker
+    if (typeof server === 'string' && [run, seenAt, delayedAt ?? 0].every(Number.isSafeInteger))
+      return { server, run, seenAt, delayedAt }
   } catch {
     // A damaged marker is no evidence, and is replaced like a missing one.
   }

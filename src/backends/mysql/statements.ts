@@ -37,9 +37,12 @@ const NOW_MS_SQL = "TIMESTAMPDIFF(MICROSECOND, '1970-01-01', UTC_TIMESTAMP(6)) /
 // and MariaDB place that in bits 24 to 55 of UUID_SHORT(). Unlike `Uptime`, it is cheap to read.
 const SERVER_SQL = `CONCAT(@@GLOBAL.server_id, '/', IF(@@innodb_flush_log_at_trx_commit = 1
   AND (@@sync_binlog = 1 OR NOT @@log_bin), 0, UUID_SHORT() << 8 >> 32))`
-/** Returns a row if the server was started after a time, in seconds since the epoch. */
-export const STARTED_AFTER_SQL =
-  "SHOW GLOBAL STATUS WHERE Variable_name = 'Uptime' AND UNIX_TIMESTAMP() - Value > ?"
+/**
+ * Returns a row if the server was started after a time, in seconds since the epoch. `Uptime` is
+ * unsigned, and wraps around if the clock is set back to before the start.
+ */
+export const STARTED_AFTER_SQL = `SHOW GLOBAL STATUS WHERE Variable_name = 'Uptime'
+  AND UNIX_TIMESTAMP() - CAST(Value AS SIGNED) > ?`
 /** No kind of queue has this prefix, so listings skip the row. */
 const MARKER_NAME_SQL = "'server:'"
 const ROLE_COLUMNS_SQL = `${NOW_MS_SQL} AS now, @@read_only AS readOnly,

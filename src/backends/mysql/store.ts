@@ -300,7 +300,7 @@ export class MysqlStore implements PooledStore {
   }
 
   #mustCheckServer(row: ServerRow): boolean {
-    return this.#identifiesServer && !this.#detector.isChecked(row) && !isReadOnly(row)
+    return this.#identifiesServer && !this.#detector.confirm(row) && !isReadOnly(row)
   }
 
   /** A replica that replayed a statement would fail a condition on the server, and skip the write. */

@@ -5,15 +5,18 @@
  * Each promotion starts a new timeline, but the server does not tell when. So the first client that
  * commits on a timeline takes a lock with its name, the marker, whose age the other clients read. An
  * earlier marker would start the delay too soon: while commits wait for a synchronous standby, so do
- * the renewals that tell holders of their loss.
+ * the renewals that tell holders of their loss. A second lock records that the delay has ended: see
+ * `marker-age.ts`.
  *
  * The checks are extra columns of the client's own statements. They cost no round trip, and describe
  * the server that has executed the commands, even if a pooler has switched servers.
  */
 
+import { isPossibleMarkerAge } from '../../backend-kit/marker-age.ts'
 import { getPostgresNamespace } from '../../backend-kit/postgres-namespace.ts'
-import type { NewServerEvent } from '../../contract.ts'
+import { LOCK_DELAY_MS, type NewServerEvent } from '../../contract.ts'
 import { BackendError } from '../../errors/errors.ts'
+import { realRuntime, sleepDespiteFakeTimers } from '../../runtime/runtime.ts'
 import type { Connection, ResultRow } from './client.ts'
 import { isFunctionRefused, toPostgresBackendError } from './errors.ts'
 
@@ -23,6 +26,8 @@ export const TIMELINE_FUNCTIONS =
 
 /** A marker that expired would cause another delay. */
 const MARKER_TTL_US = 100 * 365 * 24 * 3600e6
+/** Follows the marker's name in the name of the lock that records the end of its delay. */
+const ENDED_SUFFIX = ':ended'
 
 const IS_WRITABLE_SQL = "current_setting('transaction_read_only') = 'off'"
 /**
@@ -44,6 +49,9 @@ const MARKER_NAME_SQL = `CASE WHEN ${IS_WRITABLE_SQL} AND ${HAS_TIMELINE_SQL}
   THEN 'timeline:' || (pg_control_system()).system_identifier || ':'
     || nullif(left(pg_walfile_name(pg_current_wal_lsn()), 8), '00000001') END`
 
+/** The marker's name, its age or null if it is missing, and whether its delay has ended. */
+type Promotion = [markerName: string, ageUs: number | null, hasEnded: boolean]
+
 export class PromotionDetector {
   readonly #query: Connection['query']
   readonly #emit: (event: NewServerEvent) => void
@@ -53,6 +61,12 @@ export class PromotionDetector {
   /** A run that was reported, but has no marker yet. */
   #unmarkedRun: string | undefined
   #isTimelineHidden = false
+  /** When a primary last answered, on the monotonic clock. */
+  #answeredAt = -Infinity
+  /** The marker of the last promotion that was reported. */
+  #markerName: string | undefined
+  /** The lock that this client has yet to take, after it has waited out the delay of a run. */
+  #unsavedEnd: { readonly run: string; readonly name: string } | undefined
 
   /** @param query - Runs a SELECT on the primary, and throws the driver's errors. */
   constructor(
@@ -82,7 +96,14 @@ export class PromotionDetector {
     }
     const [row = {}] = rows
     const { run } = row
-    if (typeof run === 'string' && run !== this.#knownRun) await this.#examine(run, row)
+    if (typeof run !== 'string') return rows
+    if (run !== this.#knownRun) await this.#examine(run, row)
+    this.#answeredAt = realRuntime.monotonicMs()
+    if (this.#unsavedEnd?.run === run) {
+      const { name } = this.#unsavedEnd
+      this.#unsavedEnd = undefined
+      await this.#writeMarker(name)
+    }
     return rows
   }
 
@@ -107,11 +128,13 @@ export class PromotionDetector {
     this.#isTimelineHidden = false
   }
 
-  /** `promotion` is null, or the marker's name and its age. That age is null if there is no marker. */
+  /** `promotion` is null, or a {@link Promotion}. */
   #formatAllColumns(): string {
     // The path leads to the time for which the first request has held the lock.
-    const ageSql = `${this.#qualifier}command_1(name, 0, 'inspect') #> '{2,0,3}'`
-    return `${RUN_COLUMN}, (SELECT json_build_array(name, ${ageSql})::text
+    const toAgeSql = (nameSql: string): string =>
+      `${this.#qualifier}command_1(${nameSql}, 0, 'inspect') #> '{2,0,3}'`
+    return `${RUN_COLUMN}, (SELECT json_build_array(name, ${toAgeSql('name')},
+        ${toAgeSql(`name || '${ENDED_SUFFIX}'`)} IS NOT NULL)::text
       FROM (SELECT ${MARKER_NAME_SQL} AS name) AS marker WHERE name IS NOT NULL) AS promotion`
   }
 
@@ -125,10 +148,27 @@ export class PromotionDetector {
       this.#knownRun === undefined ? row['promotion'] : await this.#readPromotion(run)
     this.#knownRun = run
     if (typeof promotion !== 'string') return
-    const [markerName, ageUs] = JSON.parse(promotion) as [string, number | null]
-    if (ageUs === null && row['is_durable'] !== 'true') return this.#awaitCommit(run)
-    this.#emit({ type: 'new-server', ageMs: (ageUs ?? 0) / 1000 })
-    if (ageUs === null) await this.#writeMarker(markerName)
+    const [markerName, ageUs, hasEnded] = JSON.parse(promotion) as Promotion
+    if (!hasEnded && ageUs === null && row['is_durable'] !== 'true') return this.#awaitCommit(run)
+    const storedAgeMs = hasEnded ? LOCK_DELAY_MS : this.#getAgeMs(markerName, ageUs)
+    const ageMs = storedAgeMs ?? 0
+    this.#markerName = markerName
+    if (ageMs < LOCK_DELAY_MS)
+      void sleepDespiteFakeTimers(realRuntime, LOCK_DELAY_MS - ageMs).then(() => {
+        this.#unsavedEnd = { run, name: markerName + ENDED_SUFFIX }
+      })
+    this.#emit({ type: 'new-server', ageMs })
+    if (storedAgeMs === undefined) await this.#writeMarker(markerName)
+  }
+
+  /** Returns `undefined` if the marker is missing, or its date is impossible. */
+  #getAgeMs(markerName: string, ageUs: number | null): number | undefined {
+    // The server gives the age 0 for a date in the future.
+    if (!ageUs) return undefined
+    // A promoted server keeps its marker in a restart.
+    const unmarkedAt = markerName === this.#markerName ? -Infinity : this.#answeredAt
+    const ageMs = ageUs / 1000
+    return isPossibleMarkerAge(ageMs, realRuntime.monotonicMs() - unmarkedAt) ? ageMs : undefined
   }
 
   /** Starts a delay, so that the client checks its locks. The first commit starts it anew. */
@@ -148,12 +188,13 @@ export class PromotionDetector {
     return rows?.[0]?.['promotion']
   }
 
-  /** Commits asynchronously, because a lost marker only costs another delay. */
+  /** Takes a lock anew. Commits asynchronously, because a lost marker only costs another delay. */
   async #writeMarker(name: string): Promise<void> {
-    const sql = `SELECT ${this.#qualifier}command_1($1, 0, 'acquire', 'marker', weight => 1,
+    const sql = `SELECT ${this.#qualifier}command_1($1, 0, 'release', 'marker')::text,
+      ${this.#qualifier}command_1($1, 0, 'acquire', 'marker', weight => 1,
       capacity => 1, blocking => false, ttl_us => $2, waiter_ttl_us => $2, channel => '')::text,
       set_config('synchronous_commit', 'off', true)`
-    // This client is delayed already, and the next one that finds no marker writes it.
+    // This client has its delay already, and the next one that misses the lock takes it.
     await this.#query(sql, [name, MARKER_TTL_US]).catch(() => {})
   }
 }

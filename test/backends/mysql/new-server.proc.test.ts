@@ -106,13 +106,6 @@ describe.skipIf(DatabaseServer.isMissing(MARIADB))('mysql', () => {
     return (await admin.query<RowDataPacket[]>(sql))[0][0]?.['summary']
   }
 
-  /** Makes the event that the marker records a minute older. */
-  async function ageMarker(admin: Connection): Promise<void> {
-    const marker = JSON.parse((await readMarker(admin))!) as { readonly seenAt: number }
-    const text = JSON.stringify({ ...marker, seenAt: marker.seenAt - 60_000 })
-    await admin.query("UPDATE holdfast SET summary = ? WHERE name = 'server:'", [text])
-  }
-
   test('after a failover, the holder of a lost lock is told, and the next one is held back', async () => {
     const open = () => closeAfterTest(connect(toUrl(endpoint.port), { ttl: '1h', wait: '1m' }))
     const [holder, other] = [open(), open()]
@@ -171,7 +164,7 @@ describe.skipIf(DatabaseServer.isMissing(MARIADB))('mysql', () => {
     await replicate(first, second)
     await failOver(1)
     expect(await openClient().lock()).toEqual(['delay', 'grant'])
-    await ageMarker(second)
+    await sleep(LOCK_DELAY_MS * 1.1)
     await idle.reconnect()
     expect(await idle.lock()).toEqual(['delay is over', 'grant'])
     expect(await openClient().lock()).toEqual(['grant'])

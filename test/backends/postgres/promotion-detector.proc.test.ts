@@ -125,7 +125,8 @@ describe.skipIf(DatabaseServer.isMissing(POSTGRES))('postgres: promotions', () =
     await promoted.crash()
     await client.reconnect()
     expect(client.ages.filter(isDelaying)).toEqual([0])
-    expect(await queryPostgres(promoted.port, 'TABLE holdfast.names')).toHaveLength(2)
+    const lockAndMarker = "SELECT FROM holdfast.names WHERE name !~ ':ended$'"
+    expect(await queryPostgres(promoted.port, lockAndMarker)).toHaveLength(2)
 
     const next = await promote(closeAfterTest(await startPostgresStandby(promoted.port)))
     endpoint.redirect(next.port)

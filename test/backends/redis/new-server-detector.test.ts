@@ -15,7 +15,9 @@ function setUp(address?: string) {
   const others: string[] = []
   const respond = async (args: readonly string[]): Promise<unknown> => {
     if (server.hangs) return new Promise(() => {})
-    if (args[1] !== undefined) return (server.marker ||= args[1])
+    const [, newMarker, startToKeep = ''] = args
+    if (newMarker !== undefined)
+      return server.marker.startsWith(startToKeep) ? server.marker : (server.marker = newMarker)
     const { runId, uptime, loadedKeys, marker } = server
     const fields = `run_id:${runId} uptime_in_seconds:${uptime} role:master used_memory:1000 rdb_last_load_keys_loaded:${loadedKeys}`
     return [fields.replaceAll(' ', '\r\n'), ['1000', '0'], marker]
@@ -64,6 +66,34 @@ test("the second look finds an earlier client's marker", async () => {
   expect(ages).toEqual([200])
 })
 
+test('the second look sees through a forward jump of the clock', async () => {
+  const { time, server, ages, check } = setUp()
+  await check()
+  server.marker = 'a1: 990000'
+  await time.advance(499)
+  expect([ages, server.marker]).toEqual([[0], 'a1: 1000000'])
+})
+
+test('a client records the end of the delay, although the clock stands still', async () => {
+  const { time, server, ages, check } = setUp()
+  server.marker = 'a1: 999500'
+  await check()
+  await time.advance(1499)
+  expect(server.marker).toBe('a1: 999500')
+  await time.advance(2)
+  expect([ages, server.marker]).toEqual([[500], 'a1: 0'])
+})
+
+test("the end of a delay does not replace the next server's marker", async () => {
+  const { time, server, ages, check } = setUp()
+  server.loadedKeys = 1
+  await check()
+  await time.advance(1500)
+  Object.assign(server, { runId: 'b2', marker: 'b2: 999900' })
+  await time.advance(501)
+  expect([ages, server.marker]).toEqual([[0, 100], 'b2: 999900'])
+})
+
 test('a second look that hangs ends with its connection', async () => {
   const { time, server, looks, closing, check } = setUp()
   await check()
@@ -99,6 +129,8 @@ test.for([
 test.for([
   { message: 'redis: LOADING Redis is loading the dataset', uptime: 5, ages: [0] },
   { message: 'redis: LOADING Redis is loading the dataset', uptime: 999, ages: [] },
+  { message: 'redis: LOADING Redis is loading the dataset', uptime: -3600, ages: [0] },
+  { message: 'redis: connect ECONNREFUSED', uptime: -3600, ages: [] },
   { message: 'redis: connect ECONNREFUSED', uptime: 5, ages: [] },
 ])('after $message, a server of $uptime s reports $ages', async ({ message, ...expected }) => {
   const { server, detector, ages, check } = setUp()

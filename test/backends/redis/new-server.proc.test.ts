@@ -58,6 +58,11 @@ async function readMarker({ port }: RedisServer): Promise<unknown> {
   return sendCommand(port, 'GET', 'holdfast:server:0')
 }
 
+/** A marker keeps its time until a client records the end of the delay. */
+function expectSameMarker(actual: unknown, first: unknown): void {
+  expect(actual).toBeOneOf([first, String(first).replace(/ \d+$/, ' 0')])
+}
+
 test('a holder is told of a restart before the next holder starts', async () => {
   const server = closeAfterTest(await RedisServer.start())
   const [first, second] = [connect(server.url), connect(server.url)].map(closeAfterTest)
@@ -92,7 +97,7 @@ describe.for(['ioredis', 'node-redis'] as const)('with %s', (driver) => {
     expect([await second.acquire('d'), await open(server.url, driver).acquire()]).toEqual([1, 1])
     await sendCommand(server.port, 'CLIENT', 'KILL', 'TYPE', 'normal')
     expect(await first.acquire('e')).toBe(1)
-    expect(await readMarker(server)).toBe(marker)
+    expectSameMarker(await readMarker(server), marker)
   })
 
   test('a failover in a cluster delays only its shard, and a moved slot none', async () => {
@@ -164,7 +169,8 @@ test('a promotion keeps its time when Redis forgets it, or its marker is deleted
   await client.acquire()
   const marker = await readMarker(server)
   await sendCommand(server.port, 'FLUSHALL')
-  await expect.poll(() => client.acquire().then(() => readMarker(server))).toBe(marker)
+  await expect.poll(() => client.acquire().then(() => readMarker(server))).not.toBeNull()
+  expectSameMarker(await readMarker(server), marker)
 
   await sendCommand(server.port, 'CONFIG', 'SET', 'repl-backlog-ttl', '1')
   await expect
@@ -172,7 +178,7 @@ test('a promotion keeps its time when Redis forgets it, or its marker is deleted
     .toMatch(/master_replid2:0{40}/)
   await sendCommand(server.port, 'CLIENT', 'KILL', 'TYPE', 'normal')
   expect(await client.acquire()).toBe(1)
-  expect(await readMarker(server)).toBe(marker)
+  expectSameMarker(await readMarker(server), marker)
 })
 
 test.skipIf(IS_BEFORE_REDIS_7)('a new client sees that a snapshot was just loaded', async () => {

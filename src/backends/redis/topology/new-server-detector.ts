@@ -8,10 +8,11 @@
  *
  * `INFO` does not tell since when clients can reach a server. So the first client with evidence
  * stores the time in the marker, as `RUN_ID:SECOND_REPLICATION_ID UNIX_MS`. Without evidence, nothing
- * is stored.
+ * is stored. The time 0 records that the delay has ended: see `marker-age.ts`.
  */
 
-import { MAX_PENDING_EVIDENCE_MS, type NewServerEvent } from '../../../contract.ts'
+import { isPossibleMarkerAge } from '../../../backend-kit/marker-age.ts'
+import { LOCK_DELAY_MS, MAX_PENDING_EVIDENCE_MS, type NewServerEvent } from '../../../contract.ts'
 import { getErrorMessage } from '../../../errors/error-info.ts'
 import { type Runtime, sleepDespiteFakeTimers } from '../../../runtime/runtime.ts'
 import { onAbort } from '../../../util/abort.ts'
@@ -77,25 +78,33 @@ export class NewServerDetector {
     // Redis forgets this ID with its backlog. A marker of the same run then still applies.
     const promotionId = getPromotionId(info)
     const prefix = promotionId ? `${runId}:${promotionId} ` : `${runId}:`
+    const stored = info.marker.startsWith(prefix) ? info.marker : undefined
     const before = this.#servers.get(runId)
     if (before?.marker?.startsWith(prefix)) {
       // A deleted marker would delay the next new client. If this fails, the next check repeats it.
-      if (!info.marker.startsWith(prefix)) shard.mark(before.marker, prefix).catch(() => {})
+      if (!stored) shard.mark(before.marker, prefix).catch(() => {})
+      else if (hasEnded(before.marker) && !hasEnded(stored))
+        shard.mark(before.marker, before.marker).catch(() => {})
       return this.#remember(runId, shard, before.marker)
     }
 
     const predecessors = before ? [] : await this.#findPredecessors(shard, info)
     const isWitness = before ? promotionId !== '' : predecessors.length > 0
-    const hasEvidence = isWitness || promotionId !== '' || this.#hasJustLoadedData(info)
+    const storedAgeMs = stored ? this.#getAgeMs(stored, info, [runId, ...predecessors]) : undefined
+    const isMisdated = stored !== undefined && storedAgeMs === undefined
+    const hasEvidence =
+      isMisdated || isWitness || promotionId !== '' || this.#hasJustLoadedData(info)
     const ownMarker = hasEvidence ? `${runId}:${promotionId} ${info.nowMs}` : undefined
-    let shared = info.marker.startsWith(prefix) ? info.marker : undefined
+    let shared = stored
     // A witness always asks, because `info` may be a late reply of a server that is gone by now.
     // If the server refuses the marker, only a client that has seen the change knows that it is recent.
-    if (ownMarker && (isWitness || !shared))
-      shared = await shard.mark(ownMarker, prefix).catch((error: unknown) => {
-        if (!isErrorReply(error)) throw error
-        return shared
-      })
+    if (ownMarker && (isWitness || storedAgeMs === undefined))
+      shared = await shard
+        .mark(ownMarker, isMisdated ? ownMarker : prefix)
+        .catch((error: unknown) => {
+          if (!isErrorReply(error)) throw error
+          return shared
+        })
     closing.throwIfAborted()
 
     const current = this.#servers.get(runId)
@@ -103,9 +112,43 @@ export class NewServerDetector {
     for (const each of predecessors) this.#servers.delete(each)
     this.#remember(runId, shard, shared ?? ownMarker)
     const marker = shared ?? (isWitness ? ownMarker : undefined)
-    if (marker) this.#report({ ageMs: getAgeMs(marker, info) }, shard.address)
-    else if (!current && !hasEvidence && isYoung(info, shard))
-      this.#report({ ageMs: 0, pendingEvidence: this.#lookAgain(shard, closing) }, shard.address)
+    if (marker) {
+      // A marker that `info` did not show has only just been written.
+      const newAgeMs = hasEnded(marker) ? LOCK_DELAY_MS : 0
+      const ageMs = marker === stored ? (storedAgeMs ?? 0) : newAgeMs
+      if (ageMs < LOCK_DELAY_MS) void this.#recordEnd({ runId, marker, ageMs }, shard, closing)
+      this.#report({ ageMs }, shard.address)
+    } else if (!current && !hasEvidence && isYoung(info, shard)) {
+      const pendingEvidence = sleepDespiteFakeTimers(this.#runtime, SECOND_LOOK_MS).then(() =>
+        this.#lookAgain(shard, closing),
+      )
+      this.#report({ ageMs: 0, pendingEvidence }, shard.address)
+    }
+  }
+
+  /**
+   * Returns the age of a stored marker, or `undefined` if its date is impossible.
+   *
+   * @param runIds - The servers that this client may have seen without the marker.
+   */
+  #getAgeMs(marker: string, { nowMs }: ServerInfo, runIds: string[]): number | undefined {
+    const ageMs = nowMs - getMarkedAt(marker)
+    const seenAt = Math.max(...runIds.map((each) => this.#servers.get(each)?.seenAt ?? -Infinity))
+    const isPossible = isPossibleMarkerAge(ageMs, this.#runtime.monotonicMs() - seenAt)
+    return hasEnded(marker) || isPossible ? ageMs : undefined
+  }
+
+  /** Waits out the delay. The next check stores its end, if it still finds the same server. */
+  async #recordEnd(
+    { runId, marker, ageMs }: { runId: string; marker: string; ageMs: number },
+    shard: Shard,
+    closing: AbortSignal,
+  ): Promise<void> {
+    await sleepDespiteFakeTimers(this.#runtime, LOCK_DELAY_MS - ageMs)
+    const server = this.#servers.get(runId)
+    if (server?.marker !== marker) return
+    this.#servers.set(runId, { ...server, marker: marker.replace(/ .*/, ' 0') })
+    await this.#lookAgain(shard, closing)
   }
 
   #remember(runId: string, { key, address }: Shard, marker: string | undefined): void {
@@ -114,10 +157,12 @@ export class NewServerDetector {
 
   #hasJustLoadedData(info: ServerInfo): boolean {
     const sinceLoadingMs = this.#runtime.monotonicMs() - this.#sawLoadingAt
+    const uptimeSeconds = getUptimeSeconds(info)
+    // A negative uptime only shows that the clock was set back, so the start may be recent.
+    const runSeconds = uptimeSeconds < 0 ? MAX_LOADED_SECONDS : uptimeSeconds + 1
     const hasLoaded =
-      Number(getField(info, 'rdb_last_load_keys_loaded')) > 0 ||
-      sinceLoadingMs < (getUptimeSeconds(info) + 1) * 1000
-    return hasLoaded && getUptimeSeconds(info) < MAX_LOADED_SECONDS + getMaxLoadSeconds(info)
+      Number(getField(info, 'rdb_last_load_keys_loaded')) > 0 || sinceLoadingMs < runSeconds * 1000
+    return hasLoaded && uptimeSeconds < MAX_LOADED_SECONDS + getMaxLoadSeconds(info)
   }
 
   /** Returns the run IDs of the known servers that an unknown one has replaced. */
@@ -161,7 +206,6 @@ export class NewServerDetector {
   }
 
   async #lookAgain(shard: Shard, closing: AbortSignal): Promise<void> {
-    await sleepDespiteFakeTimers(this.#runtime, SECOND_LOOK_MS)
     if (closing.aborted) return
     // After a failure, the next connection is examined. A driver may never settle a closed request.
     const { promise, resolve } = Promise.withResolvers<void>()
@@ -196,7 +240,11 @@ function getMaxLoadSeconds(info: ServerInfo): number {
   return Math.max(...sizes) / MIN_LOADED_BYTES_PER_SECOND
 }
 
-/** A damaged marker counts as old. So does one from the future, after the clock was set back. */
-function getAgeMs(marker: string, { nowMs }: ServerInfo): number {
-  return Math.abs(nowMs - (Number(marker.split(' ')[1]) || 0))
+function getMarkedAt(marker: string): number {
+  return Number(marker.split(' ')[1]) || 0
+}
+
+/** Whether a marker records the end of its delay. A damaged one counts as that too. */
+function hasEnded(marker: string): boolean {
+  return getMarkedAt(marker) === 0
 }
