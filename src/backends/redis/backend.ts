@@ -381,7 +381,7 @@ export class RedisBackend implements PartlyListedBackend {
   }
 
   async diagnose(): Promise<readonly Diagnostic[]> {
-    const diagnostics = await diagnose(this.#commandConnection, this, {
+    let diagnostics = await diagnose(this.#commandConnection, this, {
       replicas: this.#requiredReplicaCount,
       isCluster: this.#isCluster,
       database: this.#database,
@@ -389,8 +389,11 @@ export class RedisBackend implements PartlyListedBackend {
       allowEviction: this.#allowEviction,
     })
     // A proxy may hide INFO from `diagnose`, but not from the script that checks a connection.
-    if (!diagnostics.some(({ check }) => check === 'eviction'))
-      diagnostics.push(...(await this.#eviction.diagnose()))
+    if (!diagnostics.some(({ check, severity }) => check === 'eviction' && severity === 'error')) {
+      const refusals = await this.#eviction.diagnose()
+      if (refusals.length > 0)
+        diagnostics = [...diagnostics.filter(({ check }) => check !== 'eviction'), ...refusals]
+    }
     if (!this.#plainKeys) return diagnostics
     const ofKey = await this.#plainKeys.diagnose(this.#lockPrefix)
     const others = diagnostics.filter(

@@ -35,9 +35,8 @@ const UNTESTED_SERVERS = {
   mvcc_depth: 'KeyDB',
 }
 
-/** The settings that mutual exclusion depends on, by the INFO field that reports them. */
+/** The settings besides eviction that mutual exclusion depends on, by their field in INFO. */
 const SAFE_SETTINGS = {
-  maxmemory_policy: 'maxmemory-policy noeviction',
   aof_enabled: 'appendonly yes',
   connected_slaves: 'replicas in the URL, if a replica can be promoted',
 }
@@ -119,7 +118,7 @@ async function checkSettings(connection: Connection, config: ClientConfig): Prom
     const fields = parseInfo(info)
     return [
       checkVersion(fields),
-      ...checkEviction(info, { address: addresses?.[index], allowEviction: config.allowEviction }),
+      checkEviction(info, { address: addresses?.[index], allowEviction: config.allowEviction }),
       ...checkPersistence(fields),
       ...checkMissingFields(fields),
       ...(fields.has('connected_slaves') ? [checkReplication(fields, config)] : []),

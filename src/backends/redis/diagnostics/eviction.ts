@@ -18,33 +18,35 @@ interface EvictionContext {
   readonly allowEviction: boolean
 }
 
-/**
- * Judges the `maxmemory-policy` in the output of `INFO`. An error means that locks are refused.
- * Returns nothing if `INFO` omits the policy.
- */
+/** Judges the `maxmemory-policy` in the output of `INFO`. An error means that locks are refused. */
 export function checkEviction(
   info: string,
   { address, allowEviction }: EvictionContext,
-): Diagnostic[] {
+): Diagnostic {
+  const server = `the server${address ? ` at ${address}` : ''}`
   const [, policy] = /^maxmemory_policy:(\S+)/m.exec(info) ?? []
-  if (policy === undefined) return []
+  if (policy === undefined)
+    return warningDiagnostic(
+      'eviction',
+      `the maxmemory-policy could not be read, because INFO omits it. Ask your provider whether ${server} ` +
+        'evicts keys; if it does, it can grant a lock twice',
+    )
   if (policy === 'noeviction')
-    return [okDiagnostic('eviction', 'locks are not evicted when memory is full')]
+    return okDiagnostic('eviction', 'locks are not evicted when memory is full')
   // Every key of a lock has a TTL, so the `volatile-*` policies evict locks too.
   const hazard =
-    `maxmemory-policy is ${policy}, so the server${address ? ` at ${address}` : ''} can evict a ` +
+    `maxmemory-policy is ${policy}, so ${server} can evict a ` +
     'held lock when its memory is full, and grant it twice'
   if (/^maxmemory:0\b/m.test(info))
-    return [
-      warningDiagnostic('eviction', `${hazard}; set it to noeviction before a maxmemory is set`),
-    ]
+    return warningDiagnostic(
+      'eviction',
+      `${hazard}; set it to noeviction before a maxmemory is set`,
+    )
   if (allowEviction)
-    return [
-      warningDiagnostic(
-        'eviction',
-        `${hazard}. allowEviction accepts that risk; to remove it, set the policy to noeviction`,
-      ),
-    ]
+    return warningDiagnostic(
+      'eviction',
+      `${hazard}. allowEviction accepts that risk; to remove it, set the policy to noeviction`,
+    )
   const waysOut =
     'New locks are refused until you do one of these: ' +
     '(1) Set the policy to noeviction. Run `CONFIG SET maxmemory-policy noeviction`, and add that ' +
@@ -53,7 +55,7 @@ export function checkEviction(
     'cache, give the locks a server of their own. ' +
     '(2) Accept the risk: pass { allowEviction: true } to connect(), or add the parameter ' +
     'allowEviction=true to the URL.'
-  return [errorDiagnostic('eviction', `${hazard}. ${waysOut}`)]
+  return errorDiagnostic('eviction', `${hazard}. ${waysOut}`)
 }
 
 /** Whether a queue has holders. The others store records, such as that of a job's running attempt. */
@@ -145,10 +147,10 @@ export class EvictionGuard {
   #findRefusal({ address, connection }: Shard, info: ServerInfo): string | undefined {
     // A replica grants nothing, and the next connection may lead to a safe primary.
     if (isReplica(info)) return undefined
-    const [finding] = checkEviction(info.text, {
+    const finding = checkEviction(info.text, {
       address: address ?? connection.getAddresses?.()[0],
       allowEviction: this.#allowEviction,
     })
-    return finding?.severity === 'error' ? finding.message : undefined
+    return finding.severity === 'error' ? finding.message : undefined
   }
 }

@@ -2,7 +2,7 @@
 
 import { getErrorMessage } from '../../../errors/error-info.ts'
 import { addProxyAdvice } from '../errors.ts'
-import type { RunScript } from './connection.ts'
+import type { Connection, RunScript } from './connection.ts'
 
 /** How long a cluster node may take to connect and report the slots, before the next is asked. */
 export const SLOTS_TIMEOUT_MS = 1000
@@ -32,6 +32,14 @@ export function createRunner(sendEval: SendEval): RunScript {
       return retry
     })
   }
+}
+
+/** Runs scripts on one node of a cluster, always with EVAL. */
+export function createNodeRunner(
+  sendToNode: (address: string, command: string, ...args: string[]) => Promise<unknown>,
+): NonNullable<Connection['runOnNode']> {
+  return (address, { source }, args, key) =>
+    sendToNode(address, 'EVAL', source, ...(key === undefined ? ['0'] : ['1', key]), ...args)
 }
 
 /**

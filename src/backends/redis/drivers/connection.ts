@@ -58,12 +58,22 @@ export interface Connection {
   readonly pipeline?: (send: () => void) => void
   /** Returns the address of the cluster node that serves a slot, if it is known. */
   readonly getSlotOwner?: (slot: number) => string | undefined
-  /** Runs a script without keys on one node of a cluster, which never redirects it. */
+  /** Runs a script on one node of a cluster, and follows no redirect. Only a `key` can cause one. */
   readonly runOnNode?: (
     address: string,
     script: Script,
     args: readonly string[],
+    key?: string,
   ) => Promise<unknown>
+  /** Sends a keyless command to one node of a cluster. */
+  readonly sendToNode?: (address: string, command: string) => Promise<unknown>
+  /**
+   * Returns the output of the command `INFO`, or `undefined` if the server or its proxy refuses it.
+   * Unlike `sendToPrimaries`, it does not risk this connection. See `info-command.ts`.
+   *
+   * @param address - The node of a cluster.
+   */
+  readonly sendInfo?: (address: string | undefined) => Promise<string | undefined>
   /**
    * Asks other nodes of a cluster who serves `key`, and updates the slot map. Never rejects.
    * Absent if the driver does that by itself after a CLUSTERDOWN reply.

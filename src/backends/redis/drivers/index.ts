@@ -4,6 +4,7 @@ import { rejectUnsupportedClient } from '../../../backend-kit/unsupported-client
 import { BackendError } from '../../../errors/errors.ts'
 import type { RedisLike } from './clients.ts'
 import type { ClientAdapter, RedisConnectionFactory, RunScript } from './connection.ts'
+import { withInfoCommand } from './info-command.ts'
 import { adaptIoRedis, createIoRedisClient, createIoRedisRunner, isIoRedis } from './ioredis.ts'
 import type { RedisDriverModule } from './load-driver.ts'
 import {
@@ -21,6 +22,11 @@ import type { DirectLocation, TlsOptions } from './options.ts'
  *   callback-based client.
  */
 export function adaptClient(client: RedisLike): ClientAdapter {
+  const adapter = selectAdapter(client)
+  return { ...adapter, ...withInfoCommand(adapter) }
+}
+
+function selectAdapter(client: RedisLike): ClientAdapter {
   assertSupported(client)
   return isIoRedis(client) ? adaptIoRedis(client) : adaptNodeRedis(client)
 }
@@ -41,7 +47,7 @@ export function createDirectClient(
   tlsOptions: TlsOptions,
   load: () => Promise<RedisDriverModule>,
 ): RedisConnectionFactory {
-  return {
+  return withInfoCommand({
     isCluster: location.kind === 'cluster',
     async open(events, closing) {
       const { ioredis, redis } = await load()
@@ -49,9 +55,9 @@ export function createDirectClient(
       const client = redis
         ? createNodeRedisClient(location, tlsOptions, redis)
         : createIoRedisClient(location, tlsOptions, ioredis)
-      return adaptClient(client).open(events, closing)
+      return selectAdapter(client).open(events, closing)
     },
-  }
+  })
 }
 
 function assertSupported(client: RedisLike | undefined): void {

@@ -25,6 +25,7 @@ import { SCHEMES } from '../url.ts'
 import type { IoRedisLike } from './clients.ts'
 import {
   SLOTS_TIMEOUT_MS,
+  createNodeRunner,
   createRunner,
   scanNode,
   selectDatabase,
@@ -39,6 +40,7 @@ import type {
   RunScript,
   SentinelOptions,
 } from './connection.ts'
+import { withInfoCommand } from './info-command.ts'
 import { SocketConnector } from './ioredis-connector.ts'
 import { readKeyOptions } from './key-options.ts'
 import {
@@ -309,8 +311,10 @@ function getSentinelOptions(client: IoRedisLike): SentinelOptions | undefined {
   if (!options.sentinels || options.Connector) return undefined
   const { natMap } = options
   const createNodeClient = (overrides: object): RedisConnectionFactory =>
-    adaptIoRedis(
-      redis.duplicate({ sentinels: undefined, path: '', lazyConnect: true, ...overrides }),
+    withInfoCommand(
+      adaptIoRedis(
+        redis.duplicate({ sentinels: undefined, path: '', lazyConnect: true, ...overrides }),
+      ),
     )
   return {
     name: options.name ?? '',
@@ -430,14 +434,16 @@ async function openIoRedis(
     throw isGenericError ? createUnreachableNodeError(nodeError) : error
   }
   const runInCluster = withSlotMigrationRetry(createIoRedisRunner(connection))
+  const sendToNode = async (address: string, command: string, ...args: string[]) => {
+    const node = getPrimaries().find(({ options }) => formatSocketAddress(options) === address)
+    if (!node) throw createUnreachableNodeError(address)
+    return node.call(command, ...args)
+  }
   return {
     run: (...call) => runInCluster(...call).catch(rethrowWithNodeError),
     getSlotOwner: (slot) => connection.slots?.[slot]?.[0],
-    async runOnNode(address, { source }, args) {
-      const node = getPrimaries().find(({ options }) => formatSocketAddress(options) === address)
-      if (!node) throw createUnreachableNodeError(address)
-      return node.call('EVAL', source, '0', ...args)
-    },
+    sendToNode,
+    runOnNode: createNodeRunner(sendToNode),
     getAddresses: () => getPrimaries().map(({ options }) => formatSocketAddress(options)),
     sendToPrimaries: (command, ...args) =>
       Promise.all(getPrimaries().map((node) => node.call(command, ...args))),

@@ -24,6 +24,7 @@ import {
 import type { NodeRedisLike } from './clients.ts'
 import {
   SLOTS_TIMEOUT_MS,
+  createNodeRunner,
   createRunner,
   scanNode,
   selectDatabase,
@@ -452,14 +453,16 @@ function wrapServer(
 
 /** Wraps an open cluster client. */
 function wrapCluster(cluster: NodeRedisConnection): Omit<Connection, 'subscribe'> {
+  const sendToNode = async (address: string, ...command: string[]): Promise<unknown> => {
+    const node = cluster.masters!.find((each) => each.address === address)
+    if (!node) throw createUnreachableNodeError(address)
+    return (await cluster.nodeClient!(node)).sendCommand!(command)
+  }
   return {
     run: withSlotMigrationRetry(createClusterRunner(cluster)),
     getSlotOwner: (slot) => cluster.slots?.[slot]?.master.address,
-    async runOnNode(address, { source }, args) {
-      const node = cluster.masters!.find((each) => each.address === address)
-      if (!node) throw createUnreachableNodeError(address)
-      return (await cluster.nodeClient!(node)).sendCommand!(['EVAL', source, '0', ...args])
-    },
+    sendToNode,
+    runOnNode: createNodeRunner(sendToNode),
     lookUpSlot: (key) => lookUpSlot(cluster, key),
     getAddresses: () => cluster.masters!.map(({ address }) => address),
     async sendToPrimaries(...args) {

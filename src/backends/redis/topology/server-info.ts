@@ -1,6 +1,8 @@
 /** Reads what a server says about itself, and the marker of its last restart or promotion. */
 
+import { getErrorMessage } from '../../../errors/error-info.ts'
 import type { Connection, Script } from '../drivers/connection.ts'
+import { isRefusal } from '../errors.ts'
 import { getHashSlot } from '../queue/keys.ts'
 import { OOM_BYPASS_LUA } from '../queue/script.ts'
 
@@ -9,19 +11,23 @@ const MARKER_TTL_MS = 10 * 365 * 24 * 60 * 60_000
 /** Enough for a cluster node with a hundredth of the slots to serve one of the keys. */
 const MAX_MARKER_KEYS = 1000
 
-/**
- * Some proxies close the connection on `INFO` itself, but pass on a script. The marker's key is not
- * in KEYS, because the first key selects the shard. ARGV: that key.
- */
+/** The marker's key is not in KEYS, because the first key selects the shard. ARGV: that key. */
+const READ_MARKER_LUA = `local marker = redis.pcall('GET', ARGV[1]) or ''
+if type(marker) == 'table' then return { info, redis.call('TIME'), '', marker.err } end
+return { info, redis.call('TIME'), marker }`
+
+/** Some proxies close the connection on `INFO` itself, but pass on a script. */
 const READ_SCRIPT: Script = {
   source: `local info = ''
 for _, section in ipairs({ 'server', 'replication', 'memory', 'persistence' }) do
   info = info .. redis.call('INFO', section)
 end
-local marker = redis.pcall('GET', ARGV[1]) or ''
-if type(marker) == 'table' then return { info, redis.call('TIME'), '', marker.err } end
-return { info, redis.call('TIME'), marker }`,
+${READ_MARKER_LUA}`,
 }
+
+type ReadReply = [info: string, time: [string, string], marker: string, markerError?: string]
+
+const READ_WITHOUT_INFO_SCRIPT: Script = { source: `local info = ''\n${READ_MARKER_LUA}` }
 
 /**
  * Also works at `maxmemory`. The node finds its key itself, because right after a failover, a client
@@ -40,6 +46,11 @@ ${OOM_BYPASS_LUA.replace('KEYS[1]', 'key')}
 redis.call('PSETEX', key, '${MARKER_TTL_MS}', ARGV[2])
 return ARGV[2]`,
 }
+
+/** The connections on which only the command `INFO` has worked, as on Redis Cloud. */
+const needsInfoCommand = new WeakSet<Connection>()
+/** The cluster connections on which a script must have a key, as on ElastiCache Serverless. */
+const needsKey = new WeakSet<Connection>()
 
 export interface ServerInfo {
   /** The output of `INFO`. */
@@ -87,13 +98,27 @@ export class Shard {
     return new Shard(this.connection, key, this.#namespace)
   }
 
+  /** @throws The error of the script, if the server refuses `INFO` both there and as a command. */
   async readInfo(): Promise<ServerInfo> {
-    const [text, [seconds, micros], marker, markerError] = (await this.#run(
-      READ_SCRIPT,
-      this.#findMarkerKey(),
-    )) as [string, [string, string], string, string?]
-    const nowMs = Number(seconds) * 1000 + Math.floor(Number(micros) / 1000)
-    return { text, nowMs, marker, markerError }
+    const { connection, address } = this
+    if (needsInfoCommand.has(connection)) {
+      // Both are sent at once, because a second round trip would queue behind later scripts.
+      const [text, rest] = await Promise.all([
+        connection.sendInfo?.(address),
+        this.#read(READ_WITHOUT_INFO_SCRIPT),
+      ])
+      if (text !== undefined) return { ...rest, text }
+      needsInfoCommand.delete(connection)
+    }
+    try {
+      return await this.#read(READ_SCRIPT)
+    } catch (error) {
+      const text = isRefusal(error) ? await connection.sendInfo?.(address) : undefined
+      if (text === undefined) throw error
+      const rest = await this.#read(READ_WITHOUT_INFO_SCRIPT)
+      needsInfoCommand.add(connection)
+      return { ...rest, text }
+    }
   }
 
   /** Stores a marker, unless the current one starts with `prefix`. Returns the one that is stored. */
@@ -101,12 +126,28 @@ export class Shard {
     return String(await this.#run(MARK_SCRIPT, this.#markerKeyStart, marker, prefix))
   }
 
+  async #read(script: Script): Promise<ServerInfo> {
+    const { connection, address } = this
+    const read = (): Promise<unknown> => this.#run(script, this.#findMarkerKey())
+    const isKeyless = address !== undefined && !needsKey.has(connection)
+    const reply = await read().catch((error: unknown) => {
+      if (!isKeyless || !isRefusal(error) || !/\bkeys?\b/i.test(getErrorMessage(error))) throw error
+      needsKey.add(connection)
+      return read()
+    })
+    const [text, [seconds, micros], marker, markerError] = reply as ReadReply
+    const nowMs = Number(seconds) * 1000 + Math.floor(Number(micros) / 1000)
+    return { text, nowMs, marker, markerError }
+  }
+
   #run(script: Script, ...args: string[]): Promise<unknown> {
     const { connection, address } = this
-    // A cluster could redirect the script, and another node's answer would look like a restart.
-    return address !== undefined && connection.runOnNode
-      ? connection.runOnNode(address, script, args)
-      : connection.run(script, [this.key], args)
+    if (address === undefined || !connection.runOnNode)
+      return connection.run(script, [this.key], args)
+    // A cluster could redirect the script, and another node's answer would look like a restart. So
+    // would that of another shard behind the same address, to which the key of a lock could lead.
+    const key = needsKey.has(connection) ? this.#findMarkerKey() : undefined
+    return connection.runOnNode(address, script, args, key)
   }
 
   get #markerKeyStart(): string {
