@@ -50,6 +50,7 @@ export async function diagnose(
     // Warm up, so that the latency measurement excludes connection setup.
     status = await readStatus(client)
     if (!status) await ping()
+    await client.diagnoseMembers()
   } catch (cause) {
     if (cause instanceof MixedClustersError) return [errorDiagnostic('setup', cause.message)]
     // A login needs a leader, and so does the transaction.

@@ -9,7 +9,7 @@
 import { connectToFirst } from '../../../backend-kit/connection/connect-to-first.ts'
 import { connectToHost } from '../../../backend-kit/connection/connect-to-host.ts'
 import { ConnectionManager } from '../../../backend-kit/connection/connection-manager.ts'
-import type { LookupTracker } from '../../../backend-kit/connection/lookup-tracker.ts'
+import { LookupTracker } from '../../../backend-kit/connection/lookup-tracker.ts'
 import { isPermanentConnectionError } from '../../../backend-kit/error-mapping.ts'
 import { closedError } from '../../../backend-kit/errors.ts'
 import type { ConnectionActivity } from '../../../contract.ts'
@@ -18,7 +18,7 @@ import { BackendError } from '../../../errors/errors.ts'
 import type { Log } from '../../../log/log.ts'
 import { type HostResolver, resolveHost } from '../../../runtime/dns.ts'
 import { realRuntime, type Runtime, sleepFor } from '../../../runtime/runtime.ts'
-import { assertOneCluster, readRaftTerm } from './cluster-id.ts'
+import { assertOneCluster, type ClusterCheck, readRaftTerm } from './cluster-id.ts'
 import {
   type Connection,
   type EtcdConnectionFactory,
@@ -81,6 +81,7 @@ export class EtcdClient {
   readonly #endpoints: readonly Endpoint[]
   readonly #connectionManager: ConnectionManager<Connection>
   readonly #leaderChangeMonitor: LeaderChangeMonitor
+  readonly #closing = new AbortController()
   /** Set while a login is in flight. */
   #loginMonitor: LoginMonitor | undefined
   /** The index of the endpoint that the next connection attempt uses. */
@@ -92,7 +93,7 @@ export class EtcdClient {
   /** The last connection that has answered a transaction, and so has accepted the auth token. */
   #provenConnection: Connection | undefined
   /**
-   * Whether the members have been checked to report the same cluster ID. The check is skipped on a
+   * Whether the members have been checked to belong to one cluster. The check is skipped on a
    * reconnect, which usually means that a member is unresponsive and would delay the check.
    */
   #hasComparedClusters = false
@@ -157,6 +158,17 @@ export class EtcdClient {
     })
   }
 
+  /**
+   * Tests with a lease that all addresses of the URL lead to one cluster. The first connection pays
+   * for that test only if the members' headers give a reason.
+   *
+   * @throws MixedClustersError
+   */
+  async diagnoseMembers(): Promise<void> {
+    const lookups = this.#resolveEndpoints(new LookupTracker())
+    await this.#assertOneCluster({ lookups, closing: this.#closing.signal, isThorough: true })
+  }
+
   /** Fails over to the next member, unless the current one replies first. Returns the reason. */
   resetConnection(): BackendError {
     const error = this.#connectionManager.explainSilence(
@@ -182,6 +194,7 @@ export class EtcdClient {
   }
 
   close(): void {
+    this.#closing.abort()
     this.#connectionManager.close(closedError('etcd'))
   }
 
@@ -220,19 +233,31 @@ export class EtcdClient {
       return this.#connectToAnyMember((endpoint) => endpoint.resolve(tracker), onLost, closing)
     // The connection and the check share one lookup for each endpoint, so that the check covers the
     // member that is used.
-    const lookups = new Map(
-      this.#endpoints.map((endpoint) => [endpoint, endpoint.resolve(tracker)]),
-    )
-    const open = (url: string, ip: string, signal: AbortSignal): Promise<Connection> =>
-      this.#openConnection(url, this.#readTlsOptions(), () => {}, signal, ip)
+    const lookups = this.#resolveEndpoints(tracker)
     const [connection, raftTerm] = await Promise.all([
       this.#connectToAnyMember((endpoint) => lookups.get(endpoint)!, onLost, closing),
-      assertOneCluster(lookups, open, this.runtime, closing),
+      this.#assertOneCluster({ lookups, closing, isThorough: false }),
     ])
     this.#leaderChangeMonitor.raftTerm ||= raftTerm
     if (raftTerm === 0) void this.#learnRaftTerm(connection)
     this.#hasComparedClusters = !closing.aborted
     return connection
+  }
+
+  #resolveEndpoints(tracker: LookupTracker): ClusterCheck['lookups'] {
+    return new Map(this.#endpoints.map((endpoint) => [endpoint, endpoint.resolve(tracker)]))
+  }
+
+  #assertOneCluster(
+    check: Pick<ClusterCheck, 'lookups' | 'closing' | 'isThorough'>,
+  ): Promise<number> {
+    return assertOneCluster({
+      ...check,
+      connect: (url, ip, signal) =>
+        this.#openConnection(url, this.#readTlsOptions(), () => {}, signal, ip),
+      logIn: (connection) => this.#authenticate(connection),
+      runtime: this.runtime,
+    })
   }
 
   /**
@@ -387,16 +412,11 @@ export class EtcdClient {
   }
 
   async #logIn(connection: Connection): Promise<string | undefined> {
-    const { user: name, password = '' } = this.#options
-    if (name === undefined) return undefined
+    if (this.#options.user === undefined) return undefined
     const monitor = (this.#loginMonitor = new LoginMonitor(connection, this.runtime))
     try {
-      return (await connection.call('Authenticate', [{ name, password }]))[0]!.token
+      return await this.#authenticate(connection)
     } catch (error) {
-      // If the server has authentication disabled, continue without a token. Operators typically
-      // deploy the credentials first, and enable authentication afterwards.
-      if (error instanceof EtcdError && /authentication is not enabled/.test(error.message))
-        return undefined
       this.#authTokenPromise = undefined
       // If an earlier request has succeeded, the failed login is probably due to a password
       // rotation in progress, so report it as a transient error.
@@ -406,6 +426,20 @@ export class EtcdClient {
     } finally {
       monitor.stop()
       this.#loginMonitor = undefined
+    }
+  }
+
+  async #authenticate(connection: Connection): Promise<string | undefined> {
+    const { user: name, password = '' } = this.#options
+    if (name === undefined) return undefined
+    try {
+      return (await connection.call('Authenticate', [{ name, password }]))[0]!.token
+    } catch (error) {
+      // If the server has authentication disabled, continue without a token. Operators typically
+      // deploy the credentials first, and enable authentication afterwards.
+      if (error instanceof EtcdError && /authentication is not enabled/.test(error.message))
+        return undefined
+      throw error
     }
   }
 
