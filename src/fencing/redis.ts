@@ -19,13 +19,12 @@ import {
 } from '../errors/errors.ts'
 import { describeValue } from '../util/describe-value.ts'
 import type { Duration } from '../validation/duration.ts'
-import { warnIfInSeconds } from '../validation/unit-warning.ts'
+import { refuseTtlInSeconds } from '../validation/unit-warning.ts'
 import {
   checkOptionNames,
   parseFiniteDuration,
   parsePositiveDuration,
 } from '../validation/validate.ts'
-import { processLog } from './process-log.ts'
 import { getOutage, isUnsent } from './redis-outage.ts'
 import { type Holder, listHolders, type ValidatedHolder, validateHolder } from './token-rule.ts'
 
@@ -35,8 +34,9 @@ export type RedisValue = string | number | bigint
 /** Options for {@link redisGuard}. */
 export interface RedisGuardOptions {
   /**
-   * How long the guard remembers a lock's tokens after the last accepted access. Numbers are
-   * milliseconds. Must be positive and finite.
+   * How long the guard remembers a lock's tokens after the last accepted access. Must be positive
+   * and finite. Numbers are milliseconds, and one below 1,000 is refused, because it probably means
+   * seconds.
    *
    * Once the tokens have expired, the guard accepts any token. So choose a time that is longer than
    * any holder can be paused.
@@ -194,11 +194,11 @@ export class RedisGuard {
   constructor(client: RedisLike, options: RedisGuardOptions) {
     checkOptionNames(options, OPTION_NAMES)
     const { tokenTtl } = options
+    refuseTtlInSeconds(tokenTtl, 'tokenTtl')
     this.#tokenTtlMs =
       tokenTtl === undefined
         ? 0
         : Math.ceil(parsePositiveDuration(tokenTtl, 'tokenTtl', parseFiniteDuration))
-    warnIfInSeconds(processLog, tokenTtl, 'tokenTtl')
     this.#client = client
     this.#runScript = createScriptRunner(client)
   }

@@ -68,8 +68,8 @@ import { WarningLimiter } from './warning-limiter.ts'
  *   count as one URL. The warning is emitted once an hour for each URL and prefix, with the calling
  *   line, and never in Cloudflare Workers.
  * - `HOLDFAST_DURATION_WITHOUT_UNIT`: a number counts as milliseconds, but probably means seconds.
- *   Add the unit. It is emitted once for each option: for a detached `ttl` and `tokenTtl` below
- *   1,000, and for a `wait` below 100 whose timeout is no error, as in `tryRun`.
+ *   Add the unit. It is emitted once, for a `wait` below 100 whose timeout is no error, as in
+ *   `tryRun`.
  * - `HOLDFAST_SHARED_DATABASE`: the MySQL table of the locks is in the application's database,
  *   where a migration tool may drop it. Give the locks their own database, or exclude the table.
  * - `HOLDFAST_SEMAPHORE_LIMIT_MISMATCH`: a caller found a semaphore busy, and a holder has another

@@ -66,7 +66,7 @@ test('a stored token does not expire without tokenTtl', async () => {
     fencingToken: 3n,
   })
   expect(await admin.pttl('holdfast:fencing:{passing}')).toBeGreaterThan(0)
-  await redisGuard(admin, { tokenTtl: 1 }).check({ prefix: '', name: 'gone', fencingToken: 3n })
+  await redisGuard(admin, { tokenTtl: '1ms' }).check({ prefix: '', name: 'gone', fencingToken: 3n })
   await expect.poll(() => admin.exists('holdfast:fencing:{gone}')).toBe(0)
   await expect(guard.check({ prefix: '', name: 'gone', fencingToken: 1n })).resolves.toBeUndefined()
 })

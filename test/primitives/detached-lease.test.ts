@@ -333,7 +333,7 @@ test('close() waits for a release that is in flight', async () => {
 
 test.for<[string, unknown, unknown, string]>([
   ['no ttl', 'a', { detached: true }, 'a detached lease needs a ttl'],
-  ['a tiny ttl', 'a', { detached: true, ttl: 10 }, 'use 100 ms or more'],
+  ['a tiny ttl', 'a', { detached: true, ttl: '10ms' }, 'use 100 ms or more'],
   ['an infinite ttl', 'a', { detached: true, ttl: Infinity }, 'the longest is a year'],
   ['maxHold', 'a', { ...DETACHED_FOR_A_MINUTE, maxHold: '1m' }, "unknown option 'maxHold'"],
   ['several names', ['a', 'b'], DETACHED_FOR_A_MINUTE, 'a detached lease has one name'],

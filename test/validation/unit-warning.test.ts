@@ -3,7 +3,7 @@
 import { Redis } from 'ioredis'
 import { describe, expect, test } from 'vitest'
 import { redisGuard } from '../../src/fencing/index.ts'
-import type { Duration, Locks } from '../../src/index.ts'
+import type { DetachedLease, Duration, Locks } from '../../src/index.ts'
 import { collectWarnings, createWorld } from '../harness/helpers/world.ts'
 
 type Use = (locks: Locks, value: Duration, name: string) => unknown
@@ -20,47 +20,18 @@ async function collectWarningsFor(use: Use, values: readonly Duration[]): Promis
   return warnings
 }
 
-describe.each<[call: string, option: string, range: [number, number], use: Use]>([
-  [
-    'a detached acquire',
-    'ttl',
-    [100, 999],
-    (locks, ttl, name) => locks.acquire(name, { detached: true, ttl }),
-  ],
-  [
-    'a detached tryAcquire',
-    'ttl',
-    [100, 999],
-    (locks, ttl, name) => locks.tryAcquire(name, { detached: true, ttl }),
-  ],
-  [
-    'renew',
-    'ttl',
-    [100, 999],
-    async (locks, ttl, name) => {
-      const { token } = await locks.acquire(name, { detached: true, ttl: '1m' })
-      await locks.renew(name, token, ttl)
-    },
-  ],
-  ['tryAcquire', 'wait', [1, 99], (locks, wait, name) => locks.tryAcquire(name, { wait })],
-  [
-    'tryRun',
-    'wait',
-    [1, 99],
-    (locks, wait, name) => locks.semaphore(name, 2).tryRun({ wait }, () => {}),
-  ],
-  ['job.run', 'wait', [1, 99], (locks, wait, name) => createJob(locks, name).run({ wait })],
-  [
-    'requestRelease',
-    'wait',
-    [1, 99],
-    (locks, wait, name) => locks.admin.requestRelease(name, { wait }),
-  ],
-])('%s, for its %s,', (_, option, [lowest, highest], use) => {
+describe.each<[call: string, use: Use]>([
+  ['tryAcquire', (locks, wait, name) => locks.tryAcquire(name, { wait })],
+  ['tryRun', (locks, wait, name) => locks.semaphore(name, 2).tryRun({ wait }, () => {})],
+  ['job.run', (locks, wait, name) => createJob(locks, name).run({ wait })],
+  ['requestRelease', (locks, wait, name) => locks.admin.requestRelease(name, { wait })],
+])('%s, for its wait,', (_, use) => {
+  const [lowest, highest] = [1, 99]
+
   test.each([lowest, highest])(
     'warns once of the number %i, and says what to write',
     async (value) => {
-      const advice = `DURATION_WITHOUT_UNIT.* ${option} is ${value},.*'${value}s'.*'${value}ms'`
+      const advice = `DURATION_WITHOUT_UNIT.* wait is ${value},.*'${value}s'.*'${value}ms'`
       expect(await collectWarningsFor(use, [value, value, highest])).toEqual([
         expect.stringMatching(advice),
       ])
@@ -86,17 +57,52 @@ test.each<[string, Duration, Use]>([
   expect(await collectWarningsFor(use, [value])).toEqual([])
 })
 
-test('each option has its own warning', async () => {
-  const use: Use = (locks, value, name) =>
-    locks.tryAcquire(name, { detached: true, ttl: 600, wait: value })
-  expect(await collectWarningsFor(use, [60])).toHaveLength(2)
+const TOO_SMALL = [0.5, 60, 600, 999.5]
+
+const describeRefusal = (option: string, value: number): object => ({
+  name: 'RangeError',
+  code: 'INVALID_ARGUMENT',
+  message: expect.stringMatching(`^${option} is ${value},.*'${value}s'.*'${value}ms'`) as string,
 })
 
-test('all guards of a process warn once of a tokenTtl', () => {
-  const warnings = collectWarnings()
+describe.each<[string, (locks: Locks, ttl: Duration, token: string) => Promise<unknown>]>([
+  ['a detached acquire', (locks, ttl) => locks.acquire('free', { detached: true, ttl })],
+  ['a detached tryAcquire', (locks, ttl) => locks.tryAcquire('free', { detached: true, ttl })],
+  ['renew', (locks, ttl, token) => locks.renew('held', token, ttl)],
+])('%s', (_, use) => {
+  async function holdLease() {
+    const world = createWorld()
+    const { token } = await world.locks.acquire('held', { detached: true, ttl: '100ms' })
+    return { ...world, token }
+  }
+
+  test.each(TOO_SMALL)('refuses the ttl %d before anything is sent', async (ttl) => {
+    const { locks, calls, token } = await holdLease()
+    await expect(use(locks, ttl, token)).rejects.toMatchObject(describeRefusal('ttl', ttl))
+    expect(calls).toEqual(['acquire'])
+  })
+
+  test.each([
+    ['600ms', 600],
+    ['600s', 600_000],
+    [1000, 1000],
+  ] as const)('takes the ttl %s for %i ms, without a warning', async (ttl, ms) => {
+    const warnings = collectWarnings()
+    const { locks, time, token } = await holdLease()
+    const { name } = (await use(locks, ttl, token)) as DetachedLease
+    await time.advance(ms - 1)
+    expect((await locks.admin.inspect(name))?.holders).toHaveLength(1)
+    await time.advance(2)
+    expect(await locks.admin.inspect(name)).toBeUndefined()
+    expect(warnings).toEqual([])
+  })
+})
+
+test('a guard refuses a tokenTtl that is a small number', () => {
   const redis = new Redis({ lazyConnect: true })
-  for (const tokenTtl of ['600ms', 86_400_000, undefined] as const) redisGuard(redis, { tokenTtl })
-  expect(warnings).toEqual([])
-  for (const tokenTtl of [600, 900]) redisGuard(redis, { tokenTtl })
-  expect(warnings).toEqual([expect.stringMatching(/DURATION_WITHOUT_UNIT: tokenTtl is 600/)])
+  for (const tokenTtl of ['600ms', 1000, undefined] as const) redisGuard(redis, { tokenTtl })
+  for (const tokenTtl of TOO_SMALL)
+    expect(() => redisGuard(redis, { tokenTtl })).toThrow(
+      expect.objectContaining(describeRefusal('tokenTtl', tokenTtl)),
+    )
 })

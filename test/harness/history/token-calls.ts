@@ -38,7 +38,7 @@ export async function renewByToken(
   const [startedAt, startedWallMs] = [caller.now(), caller.wallMs()]
   let outcome: Outcome = 'succeeded'
   try {
-    const { expiresAt } = await caller.locks.renew(name, token, ttlMs)
+    const { expiresAt } = await caller.locks.renew(name, token, `${ttlMs}ms`)
     const lifetimeMs = expiresAt.getTime() - startedWallMs - caller.getMarginMs(ttlMs)
     caller.record({ kind: 'deadline', hold, until: startedAt + lifetimeMs })
   } catch (error) {

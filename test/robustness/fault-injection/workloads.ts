@@ -180,7 +180,7 @@ export function acquireDetached(
 ): Promise<TokenHandover | undefined> {
   return recorder.acquireDetached(name, ttlMs, {
     waits: options.wait !== 0,
-    take: (label) => locks.acquire(name, { ...options, detached: true, ttl: ttlMs, label }),
+    take: (label) => locks.acquire(name, { ...options, detached: true, ttl: `${ttlMs}ms`, label }),
   })
 }
 
