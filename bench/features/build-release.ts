@@ -3,13 +3,13 @@
 import { execFileSync } from 'node:child_process'
 import { mkdirSync, symlinkSync } from 'node:fs'
 import { join } from 'node:path'
-import { BASELINE_COMMIT, extractSource } from '../../test/harness/baseline.ts'
+import { FIRST_RELEASE_COMMIT, extractSource } from '../../test/harness/baseline.ts'
 import { type Build, CURRENT_BUILD } from '../../test/harness/costs/stage.ts'
 
 /** Builds the first release in a new folder. */
 export function buildRelease(folder: string): Build {
   mkdirSync(folder)
-  extractSource(BASELINE_COMMIT, folder, '.')
+  extractSource(FIRST_RELEASE_COMMIT, folder, '.')
   symlinkSync(join(CURRENT_BUILD.folder, 'node_modules'), join(folder, 'node_modules'))
   // The path is that of the release.
   execFileSync(process.execPath, ['tools/build.mjs'], { cwd: folder, stdio: 'pipe' })

@@ -3,16 +3,16 @@
 import { cpSync, mkdirSync, symlinkSync } from 'node:fs'
 import { join } from 'node:path'
 import { fileURLToPath, pathToFileURL } from 'node:url'
-import { BASELINE_COMMIT, extractSource } from '../../test/harness/baseline.ts'
+import { FIRST_RELEASE_COMMIT, extractSource } from '../../test/harness/baseline.ts'
 
 const ROOT = fileURLToPath(new URL('../..', import.meta.url))
 
-export const RELEASE = BASELINE_COMMIT.slice(0, 8)
+export const RELEASE = FIRST_RELEASE_COMMIT.slice(0, 8)
 
 /** Checks out the first release into a new folder. */
 export function checkOutRelease(folder: string): void {
   mkdirSync(folder)
-  extractSource(BASELINE_COMMIT, folder)
+  extractSource(FIRST_RELEASE_COMMIT, folder)
   cpSync(join(ROOT, 'package.json'), join(folder, 'package.json'))
   symlinkSync(join(ROOT, 'node_modules'), join(folder, 'node_modules'))
 }

@@ -3,8 +3,10 @@
 import { execFileSync } from 'node:child_process'
 import { fileURLToPath } from 'node:url'
 
-/** The first release. If a test fails beside it, change the code and never this commit. */
-export const BASELINE_COMMIT = '106a8da6da881bcd58dcab61b14518c6bd3c5c3a'
+/** Every later version must open its data. If one does not, change the code and never this commit. */
+export const FIRST_RELEASE_COMMIT = '106a8da6da881bcd58dcab61b14518c6bd3c5c3a'
+/** The version whose processes must work beside those of the current one. */
+export const BASELINE_COMMIT = '48b91d549315145708eb115fa566618b0d43513c'
 
 const root = fileURLToPath(new URL('../..', import.meta.url))
 

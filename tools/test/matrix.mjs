@@ -236,7 +236,7 @@ const ROWS = [
     files: ['test/backends/redis/interop'],
   },
   {
-    name: 'upgrade: beside the last release and the next one',
+    name: 'upgrade: beside earlier versions and the next one',
     env: LONG,
     files: ['test/compatibility/upgrade'],
   },

@@ -1,5 +1,5 @@
 /**
- * A client that the last release accepts and the current version refuses. After the change that the
+ * A client that the first release accepts and the current version refuses. After the change that the
  * error advises, an old and a new process exclude each other.
  */
 
@@ -20,9 +20,9 @@ import {
   SINGLE_MONGODB,
 } from '../../harness/servers/database.ts'
 import { RedisServer } from '../../harness/servers/redis.ts'
-import { checkOutLastRelease } from './versions.ts'
+import { checkOutFirstRelease } from './versions.ts'
 
-const lastRelease = checkOutLastRelease()
+const firstRelease = checkOutFirstRelease()
 
 async function startIfInstalled(spec: ServerSpec): Promise<DatabaseServer | undefined> {
   return DatabaseServer.isMissing(spec)
@@ -110,7 +110,7 @@ function runJob(worker: Worker, name: string): Promise<boolean> {
 /** Starts both versions with `setup`, and follows the new one's advice with `change`. */
 async function upgrade(setup: Setup, advice: string, change: Partial<Setup>): Promise<Worker> {
   const [older, newer] = await Promise.all([
-    startWorker('memory:', {}, { root: lastRelease }),
+    startWorker('memory:', {}, { root: firstRelease }),
     startWorker('memory:'),
   ])
   expect(await older.evaluate(connectInWorker, setup)).toBe('accepted')

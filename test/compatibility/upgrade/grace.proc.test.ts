@@ -1,4 +1,4 @@
-/** The grace period after `maxHold` on each server, beside a process of the last release. */
+/** The grace period after `maxHold` on each server, beside a process of the baseline. */
 
 import { setTimeout as sleep } from 'node:timers/promises'
 import { expect, onTestFinished, test } from 'vitest'
@@ -9,9 +9,9 @@ import { DatabaseServer, MARIADB, MONGODB, POSTGRES } from '../../harness/server
 import { Etcd } from '../../harness/servers/etcd.ts'
 import { startMariadb } from '../../harness/servers/mariadb.ts'
 import { RedisServer } from '../../harness/servers/redis.ts'
-import { checkOutLastRelease } from './versions.ts'
+import { checkOutBaseline } from './versions.ts'
 
-const lastRelease = checkOutLastRelease()
+const baseline = checkOutBaseline()
 
 function endAfterTest<T extends { end(): unknown }>(server: T): T {
   onTestFinished(async () => void (await server.end()))
@@ -42,7 +42,7 @@ for (const [name, start] of Object.entries(SERVERS))
     `on ${name}, an old process gets the lock when overdue work has stopped, and no earlier`,
     async () => {
       const url = await start()
-      const old = await startWorker(url, {}, { root: lastRelease })
+      const old = await startWorker(url, {}, { root: baseline })
       const locks = closeAfterTest(connect(url, { ttl: '30s', margin: 100, grace: '1h' }))
       const lease = await locks.acquire('a', { maxHold: '1s', wait: '1m' })
       await expect.poll(() => lease.signal.aborted, { timeout: 60_000 }).toBe(true)

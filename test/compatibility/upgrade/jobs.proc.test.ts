@@ -1,23 +1,25 @@
-/** Started jobs of the last release beside those of the present version, on one log. */
+/** Jobs of an earlier version beside those of the present version, on one log. */
 
+import { basename } from 'node:path'
 import { afterAll, beforeAll, expect, test } from 'vitest'
 import { connect, type JobContext, type Locks } from '../../../src/index.ts'
 import { closeAfterTest } from '../../harness/helpers/cleanup.ts'
 import { DAILY, NOON_TIME_ZONE } from '../../harness/helpers/jobs.ts'
 import { RedisServer } from '../../harness/servers/redis.ts'
-import { checkOutLastRelease, loadConnect } from './versions.ts'
+import { checkOutBaseline, checkOutFirstRelease, loadConnect } from './versions.ts'
 
 const DAY_MS = 86_400_000
 const PATIENCE = { timeout: 60_000 }
-const lastRelease = checkOutLastRelease()
+const baseline = checkOutBaseline()
+const firstRelease = checkOutFirstRelease()
 let redis: RedisServer
 
 beforeAll(async () => void (redis = await RedisServer.start()))
 afterAll(() => redis.end())
 
-async function connectBoth(): Promise<{ old: Locks; present: Locks }> {
-  const release = (await loadConnect(lastRelease)) as { connect: typeof connect }
-  const options = { logger: { warn() {}, debug() {} } }
+async function connectBoth(root: string): Promise<{ old: Locks; present: Locks }> {
+  const release = (await loadConnect(root)) as { connect: typeof connect }
+  const options = { prefix: `${basename(root)}:`, logger: { warn() {}, debug() {} } }
   const old = closeAfterTest(release.connect(redis.url, options))
   const present = closeAfterTest(connect(redis.url, options))
   // The first call loads the backend, which Vitest must compile. That can outlast a request.
@@ -26,7 +28,7 @@ async function connectBoth(): Promise<{ old: Locks; present: Locks }> {
 }
 
 test('old and new replicas take over from each other, and repeat no occurrence', async () => {
-  const { old, present } = await connectBoth()
+  const { old, present } = await connectBoth(baseline)
   const runs: { at: number; client: Locks }[] = []
   const [oldJob, presentJob] = [old, present].map((client) =>
     client.job('shared', { cron: '* * * * * *' }, ({ scheduledAt }) =>
@@ -52,8 +54,11 @@ test('old and new replicas take over from each other, and repeat no occurrence',
   expect(times).toEqual([...new Set(times)].toSorted((a, b) => a - b))
 })
 
-test("the old release's success counts in a new zone, and its records stay whole", async () => {
-  const { old, present } = await connectBoth()
+test.each([
+  ['the baseline', baseline],
+  ['the first release', firstRelease],
+])('a success of %s counts in a new zone, and its records stay whole', async (_, root) => {
+  const { old, present } = await connectBoth(root)
   const { scheduledAt } = await old.job('moved', DAILY, () => {}).run()
   await old.admin.pauseJob('moved', { reason: 'outage' })
   const { attempts, pause } = (await old.admin.inspectJob('moved'))!
@@ -73,8 +78,8 @@ test("the old release's success counts in a new zone, and its records stay whole
     })
 })
 
-test('an old replica leaves a rerun to a new one, and ignores the record of a removal', async () => {
-  const { old, present } = await connectBoth()
+test('the first release leaves a rerun to a new replica, and ignores the record of a removal', async () => {
+  const { old, present } = await connectBoth(firstRelease)
   const runs: string[] = []
   const define = (client: Locks, who: string) =>
     client.job('rerun', DAILY, ({ scheduledAt }: JobContext) => runs.push(`${who} ${+scheduledAt}`))

@@ -8,11 +8,11 @@ import { pathToFileURL } from 'node:url'
 import { build } from 'rolldown'
 import { expect, test } from 'vitest'
 import { Host } from '../../harness/helpers/host.ts'
-import { checkOutLastRelease } from './versions.ts'
+import { checkOutFirstRelease } from './versions.ts'
 
-const lastRelease = checkOutLastRelease()
+const firstRelease = checkOutFirstRelease()
 // The CLI runs from source, except for its watchdog, which it reads as a bundle.
-const supervisor = join(lastRelease, 'src/cli/supervisor')
+const supervisor = join(firstRelease, 'src/cli/supervisor')
 await build({
   input: join(supervisor, 'watchdog.ts'),
   platform: 'node',
@@ -42,8 +42,8 @@ function library(name: string, module: string, target: string): CreateHolder {
 }
 
 const OLD: Record<string, CreateHolder> = {
-  'connect()': library('old', pathToFileURL(join(lastRelease, 'src/index.ts')).href, ''),
-  'holdfast run': () => `node ${join(lastRelease, 'src/cli/main.ts')} run deploy -n ${HOLD}`,
+  'connect()': library('old', pathToFileURL(join(firstRelease, 'src/index.ts')).href, ''),
+  'holdfast run': () => `node ${join(firstRelease, 'src/cli/main.ts')} run deploy -n ${HOLD}`,
 }
 const NEW: Record<string, CreateHolder> = {
   "connect('file:')": library('new', 'holdfast', "'file:'"),

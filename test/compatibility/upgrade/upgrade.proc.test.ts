@@ -1,7 +1,7 @@
 /**
  * Two versions of holdfast share one queue: each release of `versions.ts` with the current version,
- * and the current version with a simulated next one. `npm run test:matrix upgrade` tests all
- * servers, with a rolling deploy of six replicas.
+ * and the current version with a simulated next one. The stored data of the first release must
+ * still open. `npm run test:matrix upgrade` tests all servers, with a rolling deploy of six replicas.
  */
 
 import { execFile } from 'node:child_process'
@@ -44,7 +44,13 @@ import { Etcd } from '../../harness/servers/etcd.ts'
 import { startMariadb } from '../../harness/servers/mariadb.ts'
 import { RedisServer } from '../../harness/servers/redis.ts'
 import { AFTER_NEXT, NEXT } from './next.ts'
-import { checkOutReleases, createPatchedVersion, load, loadConnect } from './versions.ts'
+import {
+  checkOutFirstRelease,
+  checkOutReleases,
+  createPatchedVersion,
+  load,
+  loadConnect,
+} from './versions.ts'
 
 const releases = checkOutReleases()
 const currentVersion = fileURLToPath(new URL('../../..', import.meta.url))
@@ -66,6 +72,12 @@ const PAIRS: readonly NamedPair[] = [
     nextVersion,
     versionAfterNext,
   ],
+]
+/** Only for the tests of stored data. */
+const FIRST_RELEASE_PAIR: NamedPair = [
+  'the first release and the present version',
+  checkOutFirstRelease(),
+  currentVersion,
 ]
 
 interface Server {
@@ -252,20 +264,63 @@ describe.each(servers)('%s', (name, start) => {
     },
   )
 
-  test.each(PAIRS)('%s share the record of a job', async (pair, ...roots) => {
-    const url = server.url()
-    const versions = (await Promise.all(
-      roots.map((root) => loadConnect(root)),
-    )) as (typeof connecting)[]
-    const clients = versions.map(({ connect }) => closeAfterTest(connect(url, { prefix: pair })))
-    // The first call loads the backend, which Vitest must compile. That can outlast a request.
-    for (const client of clients) await client.run('warm-up', { wait: '2m' }, () => {})
-    for (const [writer, reader] of [clients, clients.toReversed()] as [Locks, Locks][]) {
-      expect(await writer.job('report', DAILY, () => {}).run()).toMatchObject({ status: 'ran' })
-      expect(await reader.job('report', DAILY, () => {}).run()).toMatchObject({ status: 'done' })
-      await clients[1]!.admin.removeJob('report')
-    }
-  })
+  test.each([FIRST_RELEASE_PAIR, ...RELEASE_PAIRS])(
+    '%s: the newer one takes over the locks that the older one has left',
+    async (pair, ...roots) => {
+      const url = server.url()
+      const start = (root: string) => startWorker(url, { ...OPTIONS, prefix: pair }, { root })
+      const older = await start(roots[0])
+      const seat = await older.evaluate(async ({ locks }) => {
+        const lease = await locks.acquire('seat', { detached: true, ttl: '1h', label: 'row 12' })
+        void locks.acquire('seat')
+        return { token: lease.token, fencingToken: Number(lease.fencingToken) }
+      })
+      const inspectSeat = (worker: Worker) =>
+        worker.evaluate(async ({ locks }) => {
+          const { holders, waiters } = (await locks.admin.inspect('seat'))!
+          return { labels: holders.map(({ owner }) => owner.label), waiterCount: waiters.length }
+        })
+      await expect.poll(() => inspectSeat(older)).toMatchObject({ waiterCount: 1 })
+      const fencingTokens = {
+        seat: seat.fencingToken,
+        released: await older.evaluate((context) => context.acquire('released')),
+        crashed: await older.evaluate((context) => context.acquire('crashed', { ttl: '3s' })),
+      }
+      await older.evaluate((context) => context.release('released'))
+      await older.kill()
+
+      const newer = await start(roots[1])
+      expect(await inspectSeat(newer)).toMatchObject({ labels: ['row 12'] })
+      expect(await newer.evaluate((context) => context.tryAcquire('seat'))).toBe(false)
+      const outcomes = await newer.evaluate(async ({ locks }, token) => {
+        const { fencingToken } = await locks.renew('seat', token, '2h')
+        return [Number(fencingToken), await locks.release('seat', token)]
+      }, seat.token)
+      expect(outcomes).toEqual([seat.fencingToken, true])
+      for (const [lockName, earlier] of Object.entries(fencingTokens)) {
+        const later = await newer.evaluate((context, each) => context.acquire(each), lockName)
+        expect(later).toBeGreaterThan(earlier)
+      }
+    },
+  )
+
+  test.each([FIRST_RELEASE_PAIR, ...PAIRS])(
+    '%s share the record of a job',
+    async (pair, ...roots) => {
+      const url = server.url()
+      const versions = (await Promise.all(
+        roots.map((root) => loadConnect(root)),
+      )) as (typeof connecting)[]
+      const clients = versions.map(({ connect }) => closeAfterTest(connect(url, { prefix: pair })))
+      // The first call loads the backend, which Vitest must compile. That can outlast a request.
+      for (const client of clients) await client.run('warm-up', { wait: '2m' }, () => {})
+      for (const [writer, reader] of [clients, clients.toReversed()] as [Locks, Locks][]) {
+        expect(await writer.job('report', DAILY, () => {}).run()).toMatchObject({ status: 'ran' })
+        expect(await reader.job('report', DAILY, () => {}).run()).toMatchObject({ status: 'done' })
+        await clients[1]!.admin.removeJob('report')
+      }
+    },
+  )
 
   describe.each(IS_LONG ? PAIRS : RELEASE_PAIRS)('%s pass the conformance suite', (_, ...roots) => {
     const createFixture = async (): Promise<BackendFixture> => {
@@ -451,7 +506,7 @@ describe.skipIf(missing.has('postgres'))('the functions of PostgreSQL', () => {
     )
   })
 
-  test.each(PAIRS)(
+  test.each([FIRST_RELEASE_PAIR, ...PAIRS])(
     '%s: the newer one keeps the functions of the older one as they are',
     async (_, older, newer) => {
       const [olderResult, newerResult] = await Promise.all([older, newer].map(readSqlFunctions))
@@ -515,7 +570,7 @@ const lines = fc.array(
   }),
 )
 
-test.each(RELEASE_PAIRS)(
+test.each([FIRST_RELEASE_PAIR, ...RELEASE_PAIRS])(
   'file: %s compute the same results from a log, each by its own rules',
   async (_, ...roots) => {
     const replicas = await Promise.all(

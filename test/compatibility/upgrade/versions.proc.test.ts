@@ -3,10 +3,11 @@ import { existsSync, mkdtempSync, rmSync } from 'node:fs'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { afterAll, describe, expect, test, vi } from 'vitest'
-import { checkOutReleases } from './versions.ts'
+import { checkOutFirstRelease, checkOutReleases } from './versions.ts'
 
-/** Git's ID of `src/` in the first release. Unlike a commit's ID, it survives a filtered history. */
-const BASELINE_TREE = '50955e5c330fdb1808e2b7bdfa0b5af5adea3bfb'
+// Git's IDs of `src/`. Unlike the ID of a commit, they survive a filtered history.
+const FIRST_RELEASE_TREE = '50955e5c330fdb1808e2b7bdfa0b5af5adea3bfb'
+const BASELINE_TREE = '231f8f523f11b6cdc3a14051b218e5b1e3c44e0e'
 
 const git = (...args: string[]): string => execFileSync('git', args, { encoding: 'utf8' }).trim()
 const hasHistory = existsSync('.git') && git('rev-parse', '--is-shallow-repository') === 'false'
@@ -23,12 +24,18 @@ describe.runIf(hasHistory).each([
   git('-C', clone, 'update-ref', 'refs/tags/v99.0.0', 'HEAD~')
   vi.stubEnv('GIT_DIR', clone)
   vi.stubEnv('HOLDFAST_BEFORE', requestedCommit)
+  const firstRelease = checkOutFirstRelease()
   const releases = checkOutReleases()
   vi.unstubAllEnvs()
 
-  test('the upgrade tests still run beside the first release', () => {
+  function hashSource(folder: string): string {
+    git('-C', folder, '--git-dir', clone, '--work-tree', '.', 'add', 'src')
+    return git('-C', clone, 'write-tree', '--prefix=src/')
+  }
+
+  test('the upgrade tests still run beside the baseline and the first release', () => {
     expect(releases.map(([each]) => each)).toEqual(['the baseline', name])
-    git('-C', releases[0]![1], '--git-dir', clone, '--work-tree', '.', 'add', 'src')
-    expect(git('-C', clone, 'write-tree', '--prefix=src/')).toBe(BASELINE_TREE)
+    expect(hashSource(releases[0]![1])).toBe(BASELINE_TREE)
+    expect(hashSource(firstRelease)).toBe(FIRST_RELEASE_TREE)
   })
 })

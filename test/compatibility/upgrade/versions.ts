@@ -17,7 +17,7 @@ import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { fileURLToPath, pathToFileURL } from 'node:url'
 import { afterAll } from 'vitest'
-import { BASELINE_COMMIT, extractSource } from '../../harness/baseline.ts'
+import { BASELINE_COMMIT, extractSource, FIRST_RELEASE_COMMIT } from '../../harness/baseline.ts'
 import { applyPatches, type Patch } from '../../simulation/mutant.ts'
 
 const root = fileURLToPath(new URL('../../..', import.meta.url))
@@ -26,13 +26,22 @@ function git(...args: string[]): Buffer {
   return execFileSync('git', args, { cwd: root })
 }
 
+/** Returns the directory of the first release, whose stored data every version must open. */
+export function checkOutFirstRelease(): string {
+  return checkOutPinned(FIRST_RELEASE_COMMIT)
+}
+
 /** Returns the directory of the baseline, which no tag and no setting replaces. */
-export function checkOutLastRelease(): string {
+export function checkOutBaseline(): string {
+  return checkOutPinned(BASELINE_COMMIT)
+}
+
+function checkOutPinned(commit: string): string {
   try {
-    return checkOut(BASELINE_COMMIT)
+    return checkOut(commit)
   } catch (error) {
     if (process.env['HOLDFAST_REQUIRE_ALL'] === '1') throw error
-    console.warn('this copy lacks the history of git, so the baseline is not tested')
+    console.warn(`this copy lacks the history of git, so ${commit} is not tested`)
     return createPatchedVersion('the same', [])
   }
 }
@@ -42,7 +51,7 @@ export function checkOutLastRelease(): string {
  * the commit in `HOLDFAST_BEFORE`, or else the last release tag.
  */
 export function checkOutReleases(): (readonly [name: string, directory: string])[] {
-  const baseline = ['the baseline', checkOutLastRelease()] as const
+  const baseline = ['the baseline', checkOutBaseline()] as const
   const later = process.env['HOLDFAST_BEFORE'] || findLastTag()
   return later ? [baseline, [later, checkOut(later)]] : [baseline]
 }
