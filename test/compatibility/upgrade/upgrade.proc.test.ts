@@ -264,6 +264,31 @@ describe.each(servers)('%s', (name, start) => {
     },
   )
 
+  test.each(RELEASE_PAIRS)(
+    '%s: a lock is free when the newer one has forced it, and the older one reports why',
+    async (pair, ...roots) => {
+      const url = server.url()
+      const start = (root: string) => startWorker(url, { ...OPTIONS, prefix: pair }, { root })
+      const [older, newer] = await Promise.all([start(roots[0]), start(roots[1])])
+      const fencingToken = await older.evaluate((context) => context.acquire('forced'))
+      const forcing = newer.evaluate(
+        async (context, token) => [
+          await context.locks.admin.forceRelease('forced', BigInt(token)),
+          await context.tryAcquire('forced'),
+        ],
+        fencingToken,
+      )
+      const loss = await older.evaluate(async ({ leases }) => {
+        const lease = leases.get('forced')!
+        const { signal } = lease
+        if (!signal.aborted) await new Promise((done) => signal.addEventListener('abort', done))
+        return [(signal.reason as { reason: string }).reason, await lease.release()]
+      })
+      expect(loss).toEqual(['force-released', 'lost'])
+      expect(await forcing).toEqual([true, true])
+    },
+  )
+
   test.each([FIRST_RELEASE_PAIR, ...RELEASE_PAIRS])(
     '%s: the newer one takes over the locks that the older one has left',
     async (pair, ...roots) => {
