@@ -97,7 +97,8 @@ export interface ConnectOptions {
   /**
    * Closes the client on SIGINT, SIGTERM and SIGUSR2 (nodemon), and then lets the signal end the
    * process. A second signal ends it at once. If the application has its own listener for a
-   * signal, holdfast ignores that signal.
+   * signal, holdfast ignores that signal. The `signal` of a lease from `acquire` aborts, but the
+   * lease stays valid until you release it, for at most 2 s.
    *
    * It is meant for scripts and for development. Do not use it in a server or a queue worker: it
    * does not drain requests or queue jobs, so those in flight fail with `CLOSED`.

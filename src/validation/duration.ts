@@ -40,7 +40,7 @@ function parseDurationString(given: string, optionName: string): number {
   const match = /^(\d+(?:\.\d+)?)(ms|s|m|h|d)$/.exec(text)
   if (!match) {
     const hint = /^\d+$/.test(text)
-      ? ` ('${text}s' for seconds, or the number ${text} for milliseconds)`
+      ? ` ('${text}s' for seconds, or '${text}ms' for milliseconds)`
       : ''
     throw new ArgumentTypeError(
       `${optionName} is ${describeValue(given)}; a duration is a number with a unit: '250ms', '30s', '5m', '1h', '1d'${hint}`,

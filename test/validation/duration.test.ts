@@ -15,7 +15,7 @@ test.each([
 
 test.each([
   [-1, RangeError, 'ttl is -1; a duration is 0 or more'],
-  ['30', TypeError, "'30s' for seconds, or the number 30 for milliseconds"],
+  ['30', TypeError, "'30s' for seconds, or '30ms' for milliseconds"],
   ['', TypeError, "ttl is ''"],
   ['-5s', TypeError, "ttl is '-5s'"],
   ['5S', TypeError, 'a duration is a number with a unit'],

@@ -44,13 +44,14 @@ export async function diagnose(
 ): Promise<readonly Diagnostic[]> {
   const noLeader = errorDiagnostic('leader availability', NO_LEADER_MESSAGE)
   let status: RpcResponse<'Status'> | undefined
+  let silentUrls: readonly string[]
   // Like the status, an empty transaction is answered by the member alone, and has the revision.
   const ping = () => (status ? client.call('Status', {}) : client.call('Txn', {}))
   try {
     // Warm up, so that the latency measurement excludes connection setup.
     status = await readStatus(client)
     if (!status) await ping()
-    await client.diagnoseMembers()
+    silentUrls = (await client.diagnoseMembers()).silentUrls
   } catch (cause) {
     if (cause instanceof MixedClustersError) return [errorDiagnostic('setup', cause.message)]
     // A login needs a leader, and so does the transaction.
@@ -72,6 +73,12 @@ export async function diagnose(
     ...memberDiagnostics,
     namespaceDiagnostic(`${layout.describePrefixes()} of ${client.endpointUrls.join(', ')}`),
     okDiagnostic('leader', 'this member has a leader'),
+    ...silentUrls.map((url) =>
+      warningDiagnostic(
+        'members',
+        `${url} is down or has no leader, so it is unknown whether it belongs to this cluster; check again when it is back`,
+      ),
+    ),
     ...alarms.map((alarm) => errorDiagnostic('alarm', `${alarm}${formatAlarmAdvice(alarm)}`)),
     ...(await checkCompaction(client, layout, header?.revision ?? 0)),
     ...missingPermissions,

@@ -5,6 +5,7 @@
 import type { BackendPolicy } from '../../contract.ts'
 import { ClosedError } from '../../errors/errors.ts'
 import type { Log } from '../../log/log.ts'
+import { addMs } from '../../runtime/instant.ts'
 import { nextLoopIteration } from '../../runtime/next-tick.ts'
 import { afterDespiteFakeTimers } from '../../runtime/runtime.ts'
 import type { Timing } from '../../runtime/timing.ts'
@@ -197,13 +198,23 @@ export class Shutdown {
     const loss = lock.expireIfDue()
     if (lease.isInCriticalSection) return lease.interrupt(error)
     if (loss) return lock.leaveGracePeriodToServer()
+    const hasTimeToStop = lease.isReceived && this.#timeToStopMs > 0
+    if (hasTimeToStop) this.#excuseTimelyRelease(lease)
     lock.markLost(lock.createError('closed', 'ended because the client was closed.', error))
     // An abort listener may have released the lease.
-    if (!lease.isReceived || lease.releaseCalled || this.#timeToStopMs === 0)
-      return void lock.release()
+    if (!hasTimeToStop || lease.releaseCalled) return void lock.release()
     // The server times the retention, because the process may exit without waiting for `close`.
     lock.retain(this.#timeToStopMs)
     return 'retained'
+  }
+
+  /** A holder that stops in time has overlapped with no other, so its release logs no loss. */
+  #excuseTimelyRelease(lease: LeaseHandle): void {
+    const { clock } = this.#timing
+    const blockedUntil = addMs(clock.now(), this.#timeToStopMs)
+    lease.addInternalListener('releasing', () => {
+      if (!lease.releaseCalled && clock.now() < blockedUntil) lease.setLossReporter(undefined)
+    })
   }
 
   get #timeToStopMs(): number {

@@ -10,7 +10,12 @@ import type { Locks } from '../../../src/index.ts'
 import { getDependencies } from '../../../src/locks.ts'
 import { sleepFor } from '../../../src/runtime/runtime.ts'
 import { interceptCommands } from '../../harness/helpers/commands.ts'
-import { createWorld, type ProcessOptions, trackOutcome } from '../../harness/helpers/world.ts'
+import {
+  collectWarnings,
+  createWorld,
+  type ProcessOptions,
+  trackOutcome,
+} from '../../harness/helpers/world.ts'
 
 type Kind = 'lock' | 'semaphore' | 'election'
 type Held = { readonly signal: AbortSignal; release(): Promise<unknown> }
@@ -228,6 +233,18 @@ describe('close()', () => {
     void locks.close().then(note('closed'))
     await time.advance(5000)
     expect(Object.fromEntries(timeline)).toEqual({ aborted: 0, 'next holder': ms, closed: ms })
+  })
+
+  test.each([
+    [1900, []],
+    [2100, [expect.stringContaining('the client was closed')]],
+  ])('only a late release logs a loss: after %i ms', async (stopMs, expected) => {
+    const warnings = collectWarnings()
+    const { time, locks, contend } = setUp({ logger: undefined })
+    await contend(stopMs, (each) => each.acquire(['0', 'a']))
+    void locks.close()
+    await time.advance(5000)
+    expect(warnings).toEqual(expected)
   })
 
   test('a process that ends before close() has resolved blocks its lock for 2 s only', async () => {

@@ -18,7 +18,12 @@ import { BackendError } from '../../../errors/errors.ts'
 import type { Log } from '../../../log/log.ts'
 import { type HostResolver, resolveHost } from '../../../runtime/dns.ts'
 import { realRuntime, type Runtime, sleepFor } from '../../../runtime/runtime.ts'
-import { assertOneCluster, type ClusterCheck, readRaftTerm } from './cluster-id.ts'
+import {
+  assertOneCluster,
+  type ClusterCheck,
+  type ClusterCheckResult,
+  readRaftTerm,
+} from './cluster-id.ts'
 import {
   type Connection,
   type EtcdConnectionFactory,
@@ -164,9 +169,9 @@ export class EtcdClient {
    *
    * @throws MixedClustersError
    */
-  async diagnoseMembers(): Promise<void> {
+  diagnoseMembers(): Promise<ClusterCheckResult> {
     const lookups = this.#resolveEndpoints(new LookupTracker())
-    await this.#assertOneCluster({ lookups, closing: this.#closing.signal, isThorough: true })
+    return this.#assertOneCluster({ lookups, closing: this.#closing.signal, isThorough: true })
   }
 
   /** Fails over to the next member, unless the current one replies first. Returns the reason. */
@@ -234,7 +239,7 @@ export class EtcdClient {
     // The connection and the check share one lookup for each endpoint, so that the check covers the
     // member that is used.
     const lookups = this.#resolveEndpoints(tracker)
-    const [connection, raftTerm] = await Promise.all([
+    const [connection, { raftTerm }] = await Promise.all([
       this.#connectToAnyMember((endpoint) => lookups.get(endpoint)!, onLost, closing),
       this.#assertOneCluster({ lookups, closing, isThorough: false }),
     ])
@@ -250,7 +255,7 @@ export class EtcdClient {
 
   #assertOneCluster(
     check: Pick<ClusterCheck, 'lookups' | 'closing' | 'isThorough'>,
-  ): Promise<number> {
+  ): Promise<ClusterCheckResult> {
     return assertOneCluster({
       ...check,
       connect: (url, ip, signal) =>

@@ -11,6 +11,8 @@ import type { Message } from './rpc.ts'
  * Slower members are left out of the check that all belong to one cluster.
  */
 const SLOW_MEMBER_GRACE_MS = 500
+/** The same for a diagnosis, which reports the members that are left out. */
+const THOROUGH_GRACE_MS = 2000
 /** The same after a reply without a cluster ID, such as that of a member without a leader. */
 const NO_ID_GRACE_MS = 1000
 /** Stands in for the term of a member without a leader. Every elected leader has a higher one. */
@@ -21,7 +23,7 @@ const LEASE_TEST_TIMEOUT_MS = 3000
 const TEST_LEASE_TTL_SECONDS = 10
 
 const SAME_ID_EXPLANATION =
-  '. These have the same cluster ID but separate data, as servers do that were first started on their own, or with --force-new-cluster'
+  '. These servers have the same cluster ID but separate data, because each was first started on its own, or with --force-new-cluster. Stop all clients, and then list only one server, or join the servers'
 
 /** The members of one URL belong to different clusters. */
 export class MixedClustersError extends BackendError {
@@ -44,8 +46,16 @@ export interface ClusterCheck {
   readonly isThorough: boolean
 }
 
+export interface ClusterCheckResult {
+  /** The highest Raft term of the members, or 0 if none was asked. */
+  readonly raftTerm: number
+  /** The endpoints that were left out, because none of their addresses has reported its IDs. */
+  readonly silentUrls: readonly string[]
+}
+
 /** An address that has reported its IDs. */
 interface Member {
+  readonly url: string
   readonly connection: Connection
   readonly header: Message<'ResponseHeader'>
 }
@@ -57,10 +67,9 @@ interface Member {
  * Equal cluster IDs are no proof. etcd derives its IDs from its first settings, which are the same
  * on every host that starts it with the defaults, and `--force-new-cluster` keeps them.
  *
- * @returns The highest Raft term of the members, or 0 if none was asked.
  * @throws MixedClustersError
  */
-export async function assertOneCluster(check: ClusterCheck): Promise<number> {
+export async function assertOneCluster(check: ClusterCheck): Promise<ClusterCheckResult> {
   const done = new AbortController()
   try {
     const { members, raftTerm } = await readMembers(
@@ -76,7 +85,8 @@ export async function assertOneCluster(check: ClusterCheck): Promise<number> {
       const count = await countClustersByLease(members, check)
       if (count > 1) throw new MixedClustersError(count, SAME_ID_EXPLANATION)
     }
-    return raftTerm
+    const urls = check.lookups.size > 1 ? [...check.lookups.keys()].map(({ url }) => url) : []
+    return { raftTerm, silentUrls: urls.filter((url) => !members.some((each) => each.url === url)) }
   } finally {
     done.abort()
   }
@@ -84,10 +94,11 @@ export async function assertOneCluster(check: ClusterCheck): Promise<number> {
 
 /** Returns the members that report their IDs in time. Their connections end with `closing`. */
 async function readMembers(
-  { lookups, connect, runtime }: ClusterCheck,
+  { lookups, connect, runtime, isThorough }: ClusterCheck,
   closing: AbortSignal,
 ): Promise<{ members: readonly Member[]; raftTerm: number }> {
   const members: Member[] = []
+  const graceMs = isThorough ? THOROUGH_GRACE_MS : SLOW_MEMBER_GRACE_MS
   let raftTerm = 0
   await new Promise<void>((resolve) => {
     const queryMember = async (url: string, ip: string): Promise<void> => {
@@ -95,8 +106,8 @@ async function readMembers(
       const header = await readHeader(connection)
       raftTerm = Math.max(raftTerm, header?.raftTerm ?? NO_LEADER_TERM)
       const id = header?.clusterId
-      if (members.length === 0) runtime.after(id ? SLOW_MEMBER_GRACE_MS : NO_ID_GRACE_MS, resolve)
-      if (id) members.push({ connection, header })
+      if (members.length === 0) runtime.after(id ? graceMs : NO_ID_GRACE_MS, resolve)
+      if (id) members.push({ url, connection, header })
     }
     // Errors are ignored here: the main connection reports unavailable members.
     const queries = [...lookups].map(async ([{ url }, lookup]) => {

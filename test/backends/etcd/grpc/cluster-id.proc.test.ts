@@ -98,6 +98,15 @@ describe('servers that have never joined', () => {
     await expectOneHolder(endpoints.slice(0, 1))
   })
 
+  test('are not called safe while one of them is down', async () => {
+    const [first, second] = (await startWithSameSettings(2)) as [Etcd, Etcd]
+    await second.members[0]!.kill()
+    const findings = await connectTo([...first.endpoints, ...second.endpoints]).admin.diagnose()
+    expect(findings.filter(({ check }) => check === 'members')).toMatchObject([
+      { severity: 'warning', message: expect.stringContaining(`${second.endpoints[0]} is down`) },
+    ])
+  })
+
   test('are refused if the first two addresses lead to one of them', async () => {
     const [first, second] = (await startWithSameSettings(2)) as [Etcd, Etcd]
     await expectRefusal([...first.endpoints, await addAddress(first), ...second.endpoints], 2)
