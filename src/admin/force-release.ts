@@ -7,7 +7,7 @@ import type { ClientServices } from '../core/client-services.ts'
 import { endRetention, findRetained, type RetainedRef } from '../core/lease/retention.ts'
 import { isDetachedOwner } from '../core/request/owner-info.ts'
 import { decodeOwnerInfo } from '../core/request/owner-metadata.ts'
-import { sleepDespiteFakeTimers } from '../runtime/runtime.ts'
+import { afterDespiteFakeTimers, sleepDespiteFakeTimers } from '../runtime/runtime.ts'
 
 const MIN_POLL_INTERVAL_MS = 10
 const MAX_POLL_INTERVAL_MS = 250
@@ -27,28 +27,31 @@ export async function forceRelease(
   return true
 }
 
-/**
- * Returns whether the retention has ended within `limitMs`. Adds up its sleeps, because fake timers
- * stop every clock.
- */
+/** Returns whether the retention has ended within `limitMs`. */
 async function waitForRelease(
   { dispatcher, timing: { runtime } }: ClientServices,
   ref: RetainedRef,
   limitMs: number,
 ): Promise<boolean> {
-  for (let sleptMs = 0; sleptMs < limitMs;) {
-    let sleepMs = limitMs - sleptMs
-    try {
-      const retained = await findRetained(dispatcher, ref)
-      if (!retained) return true
-      // A detached lease has no signal, so its holder would not stop.
-      if (isDetachedOwner(decodeOwnerInfo(retained.metadata))) return false
-      sleepMs = Math.min(sleepMs, MIN_POLL_INTERVAL_MS + sleptMs, MAX_POLL_INTERVAL_MS)
-    } catch {
-      // The removal was confirmed, and its retention ends by itself during an outage too.
+  const { promise, resolve } = Promise.withResolvers<boolean>()
+  let isWaiting = true
+  const poll = async (): Promise<void> => {
+    for (let sleepMs = MIN_POLL_INTERVAL_MS; isWaiting; sleepMs *= 2) {
+      try {
+        const retained = await findRetained(dispatcher, ref)
+        if (!retained) return resolve(true)
+        // A detached lease has no signal, so its holder would not stop.
+        if (isDetachedOwner(decodeOwnerInfo(retained.metadata))) return resolve(false)
+      } catch {
+        // The removal was confirmed, and its retention ends by itself during an outage too.
+      }
+      await sleepDespiteFakeTimers(runtime, Math.min(sleepMs, MAX_POLL_INTERVAL_MS))
     }
-    await sleepDespiteFakeTimers(runtime, sleepMs).finally(runtime.stayAlive())
-    sleptMs += sleepMs
   }
-  return false
+  const limit = afterDespiteFakeTimers(runtime, limitMs, () => resolve(false))
+  void poll()
+  const hasEnded = await promise.finally(runtime.stayAlive())
+  isWaiting = false
+  limit.cancel()
+  return hasEnded
 }

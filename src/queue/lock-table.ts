@@ -294,14 +294,15 @@ export class LockTable {
   inspect(
     name: string,
     now: ClockReading,
-    { maxWaiters = Infinity, holder }: Pick<InspectCommand, 'maxWaiters' | 'holder'> = {},
+    { maxWaiters = Infinity, holder, retainedToken }: Omit<InspectCommand, 'op' | 'name'> = {},
   ): QueueSnapshot | null {
     const queue = this.#queues.get(name)
     if (!queue) return null
     const { capacity } = queue
-    const entries = holder
-      ? [this.#findEntry(holder)].filter((each) => each !== undefined)
-      : queue.entries
+    let { entries } = queue
+    if (holder) entries = [this.#findEntry(holder)].filter((each) => each !== undefined)
+    else if (retainedToken !== undefined)
+      entries = entries.filter((each) => each.retained && each.fencingToken === retainedToken)
     const { removable } = this.#findRemovable(queue, now, true, entries)
     const live = entries.filter((entry) => !removable.has(entry))
     if (live.length === 0) return null

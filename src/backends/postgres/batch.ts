@@ -238,8 +238,9 @@ function toCommandJson(command: Command, channel: string): CommandJson {
       }
     }
     case 'inspect': {
-      const { maxWaiters, linearizable, holder } = command
-      return { op, max_waiters: maxWaiters, linearizable, fencing_token: holder?.fencingToken }
+      const { maxWaiters, linearizable, holder, retainedToken } = command
+      const fencingToken = holder?.fencingToken ?? retainedToken
+      return { op, max_waiters: maxWaiters, linearizable, fencing_token: fencingToken }
     }
     case 'forceRelease':
       return { op, fencing_token: command.fencingToken, retain_us: toMicros(command.retainMs ?? 0) }

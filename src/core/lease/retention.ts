@@ -13,7 +13,13 @@ export async function findRetained(
   dispatcher: Pick<Dispatcher, 'send'>,
   { name, fencingToken }: RetainedRef,
 ): Promise<RequestSnapshot | undefined> {
-  const command = { op: 'inspect', name, maxWaiters: 0, linearizable: true } as const
+  const command = {
+    op: 'inspect',
+    name,
+    maxWaiters: 0,
+    linearizable: true,
+    retainedToken: fencingToken,
+  } as const
   const snapshot = await dispatcher.send(command, { priority: 'urgent' })
   // With `plainKeys`, a holder of the queue is shown as a waiter while another client has its key.
   return snapshot?.holders

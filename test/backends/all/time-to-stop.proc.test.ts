@@ -76,6 +76,23 @@ describe.each(BACKEND_SERVERS)('%s', (kind, start) => {
     await expectFree('closed', other)
   })
 
+  test('the read of one retained reader does not grow with the number of readers', async () => {
+    const [holder, other] = [openPatient(), open()]
+    const readLock = holder.readWriteLock('readers').readLock()
+    const leases = await Promise.all([1, 2, 3].map(() => readLock.acquire()))
+    const closing = holder.close()
+    const inspect = async (retainedToken?: number) => {
+      const command = { op: 'inspect', name: 'lock:readers', retainedToken } as const
+      const snapshot = await getDependencies(other).client.dispatcher.send(command)
+      return snapshot?.holders.map(({ fencingToken, retained }) => retained && fencingToken)
+    }
+    const tokens = leases.map(({ fencingToken }) => Number(fencingToken)).sort((a, b) => a - b)
+    await expect.poll(() => inspect()).toEqual(tokens)
+    expect(await inspect(tokens[1])).toEqual([tokens[1]])
+    await Promise.all([closing, ...leases.map((lease) => lease.release())])
+    await expectFree('readers', other)
+  })
+
   test('a detached lease is free after a forced release', async () => {
     const locks = open()
     const { token, fencingToken } = await locks.acquire('seat', { detached: true, ttl: '10m' })

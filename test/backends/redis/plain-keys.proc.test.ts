@@ -239,6 +239,17 @@ describe('the lease', () => {
     }
   })
 
+  test('stays until its release if the holder learns of a forced release first', async () => {
+    const lease = await connectLocks().acquire('stopping')
+    const queueOnly = closeAfterTest(createRedisBackendFromUrl(parseRedisUrl(server.url)))
+    const target = { name: 'lock:stopping', fencingToken: Number(lease.fencingToken) }
+    await queueOnly.execute([{ op: 'forceRelease', ...target, retainMs: 600_000 }])[0]
+    await expect(lease.renew()).rejects.toMatchObject({ reason: 'force-released' })
+    expect(await tryTake('stopping')).toBe(false)
+    await lease.release()
+    expect(await tryTake('stopping')).toBe(true)
+  })
+
   test('names a forced release that comes between the two steps of a renewal', async () => {
     const proxy = closeAfterTest(await TcpProxy.start(server.port))
     const lease = await connectLocks({}, `redis://127.0.0.1:${proxy.port}`).acquire('between')

@@ -401,7 +401,8 @@ test('file: two distant versions that start a new log concurrently never both ho
   /** Returns whether the worker has acquired the lock. */
   const tryAcquire = (worker: Worker, url: string): Promise<boolean> =>
     worker.evaluate(async ({ holdfast, state }, url) => {
-      const locks = holdfast.connect(url)
+      // Without a grace, `close` does not wait for the lease's release.
+      const locks = holdfast.connect(url, { grace: 0 })
       state.set('locks', locks)
       const lease = await locks.tryAcquire('a').catch((error: { code: string }) => {
         if (error.code !== 'INCOMPATIBLE_VERSION') throw error

@@ -190,6 +190,16 @@ describe('forceRelease', () => {
     })
   })
 
+  test('a server that falls silent after the removal adds one request timeout', async () => {
+    const plan = (op: string) =>
+      op === 'inspect' ? ({ lose: 'request', silent: true } as const) : undefined
+    const { time, timeline, note, force, contend } = setUp({}, { plan })
+    await contend(Infinity)
+    void force().then(note('resolved'))
+    await time.advance(20_000)
+    expect(timeline.at(-1)).toEqual(['resolved', 7000])
+  })
+
   test('a retry after a lost reply finds the retained holder, and succeeds', async () => {
     const plan: ProcessOptions['plan'] = (op, _, count) =>
       op === 'forceRelease' && count === 1 ? { lose: 'reply' } : undefined
@@ -200,10 +210,16 @@ describe('forceRelease', () => {
 })
 
 test('a release that finds nothing leaves a new holder with the same fencing token alone', async () => {
+  const reads: unknown[] = []
   const wrap = (backend: Backend): Backend =>
-    interceptCommands(backend, { release: async () => false })
+    interceptCommands(backend, {
+      release: async () => false,
+      inspect: (command, next) => (reads.push(command), next()),
+    })
   const { locks, calls, isFree } = createWorld({ wrap, logger: SILENT })
-  expect(await (await locks.acquire('a')).release()).toBe('lost')
+  const lease = await locks.acquire('a')
+  expect(await lease.release()).toBe('lost')
+  expect(reads).toMatchObject([{ retainedToken: Number(lease.fencingToken) }])
   expect([calls, await isFree('a')]).toEqual([['acquire', 'release', 'inspect'], false])
 })
 

@@ -190,6 +190,8 @@ export class BatchSender {
 
 function getOwnerToken(command: Command): string {
   if (command.op === 'acquire') return command.request.ownerToken
+  // See RETAINED_PREFIX in `queue.lua`.
+  if (command.op === 'inspect' && command.retainedToken) return `retained:${command.retainedToken}`
   if (command.op === 'inspect') return command.holder?.ownerToken ?? ''
   return command.op === 'forceRelease' ? '' : command.ref.ownerToken
 }

@@ -18,6 +18,7 @@ import {
   DEFAULT_TTL_MS,
   type Diagnostic,
   type InspectCommand,
+  LOCK_DELAY_MS,
   MAX_CAPACITY,
   type QueueSnapshot,
   type ReleaseCommand,
@@ -229,7 +230,13 @@ export class PlainKeys {
     const isProvisional = this.#ungranted.has(ownerToken) && ttlMs > MAX_PROVISIONAL_TTL_MS
     const result = (await onQueue) as AcquireResult
     if (result.status === 'waiting') return result
-    if (result.status === 'not-found') return this.#abandon(ref).then(() => result)
+    if (result.status === 'not-found') {
+      // The notification of a forced release can overtake the operator's change of the key.
+      if (result.forceReleased && !this.#ungranted.has(ownerToken))
+        await Promise.allSettled([this.#run(command, 'release', ref, LOCK_DELAY_MS)])
+      else await this.#abandon(ref)
+      return result
+    }
     if (result.status === 'rejected') {
       // The holder of the queue may itself be waiting for the key.
       const other = await this.#check(ref)

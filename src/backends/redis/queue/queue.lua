@@ -491,7 +491,8 @@ local function removeRequest(request, isInvoluntary)
     call('HDEL', requestsKey, request.ownerToken)
   end
   requestCount = requestCount - 1
-  hasShrunk = true
+  -- A retention is short, and looking for the last one costs O(n) if all requests are retained.
+  hasShrunk = hasShrunk or not request.isRetained
   if request.grantedAt then
     holderExpiry = nil
     holderCount = holderCount - 1
