@@ -57,7 +57,7 @@ export {
   missing as userInfo,
 }
 export const constants = {}
-export const { clearInterval, setInterval, setTimeout } = globalThis
+export const { clearInterval, clearTimeout, setInterval, setTimeout } = globalThis
 
 Object.assign(globalThis, {
   process: { env: {}, nextTick: missing, on() {}, emitWarning: console.warn },
