@@ -3,6 +3,7 @@
 import type { Lease, Logger, ReleaseOutcome } from '../../src/index.ts'
 import type { Violation } from '../harness/history/history.ts'
 
+const TIME_TO_STOP_MS = 2000
 const LOGGER_ERROR = new Error('the logger has failed')
 
 /** Watches the log of one process. */
@@ -21,7 +22,11 @@ export class LossReportChecker {
     },
   }
 
-  checkRelease(hold: string, { name, fencingToken }: Lease, outcome: ReleaseOutcome): void {
+  /** @param stopMs - The time from the abort of the lease's signal to its release. */
+  checkRelease(hold: string, lease: Lease, outcome: ReleaseOutcome, stopMs: number): void {
+    const { name, fencingToken, signal } = lease
+    // Its lock has stayed blocked meanwhile, so there is no overlap to report.
+    if (signal.reason?.reason === 'closed' && stopMs < TIME_TO_STOP_MS) return
     const concernsLease = (warning: string): boolean =>
       warning.includes(`"${name}"`) && warning.includes(`token was ${fencingToken}.`)
     if (outcome !== 'lost' || this.#warnings.some(concernsLease)) return
