@@ -8,7 +8,9 @@ import { getErrorMessage } from '../errors/error-info.ts'
 import { HoldfastError, LeaseLostError } from '../errors/errors.ts'
 import { addMs } from '../runtime/instant.ts'
 import type { JobLog, NewRecord } from './log.ts'
-import { type Attempt, getOriginalAt, type StoredRecord } from './records.ts'
+import { type Attempt, getOriginalAt } from './records.ts'
+import type { CountedAttempt } from './retries.ts'
+import { wakeReplicas } from './wake-ups.ts'
 
 interface Outcome {
   readonly record: NewRecord
@@ -26,7 +28,7 @@ interface Interruption {
 export interface AttemptHooks {
   prepareSuccess(): Outcome
   prepareFailure(thrown: unknown, interruption: Interruption | undefined): Outcome
-  onSucceeded(record: StoredRecord): void
+  onSucceeded(record: NewRecord): void
   onFailed(): void
 }
 
@@ -49,6 +51,7 @@ export class ActiveAttempt {
   /** The current occurrence in this job's zone, or `undefined` for a rerun of an earlier one. */
   readonly currentAt: number | undefined
   readonly #scheduledAt: number
+  readonly #shutdowns: number | undefined
   readonly #client: ClientServices
   readonly #log: JobLog
   readonly #hooks: AttemptHooks
@@ -72,7 +75,14 @@ export class ActiveAttempt {
     this.isTriggered = attempt.triggerIds !== undefined
     this.currentAt = attempt.isRerun ? undefined : attempt.scheduledAt
     this.#scheduledAt = getOriginalAt(attempt)
+    this.#shutdowns = attempt.shutdowns
     this.#hooks = hooks
+  }
+
+  /** How this attempt counts, once it has failed. */
+  get counted(): CountedAttempt {
+    const error = this.#interruption
+    return { attempt: this.number, shutdowns: this.#shutdowns, ...(error && { error }) }
   }
 
   /** A new object each time, because a job's function could change it. */
@@ -153,6 +163,11 @@ export class ActiveAttempt {
     void this.#write(failure, 'background')
   }
 
+  /** Wakes the other replicas if a shutdown has interrupted this run, so that one takes over. */
+  async handOver(): Promise<void> {
+    if (this.#interruption?.code === 'CLOSED') await wakeReplicas(this.#client, this.#log.queueName)
+  }
+
   /** Returns why a failed run was interrupted or has lost its lease, unless its error says so. */
   explainFailure(error: unknown): string | undefined {
     const { loss } = this.lease
@@ -201,7 +216,7 @@ export class ActiveAttempt {
     if (this.lease.heldLock.isActive)
       this.lease.addInternalListener('releasing', outcome.discardObsolete)
     else outcome.discardObsolete()
-    if (record.stored.type === 'succeeded') this.#hooks.onSucceeded(record.stored)
+    if (record.stored.type === 'succeeded') this.#hooks.onSucceeded(record)
     return undefined
   }
 }

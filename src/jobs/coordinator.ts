@@ -47,6 +47,7 @@ import {
   selectObsolete,
   summarize,
 } from './history.ts'
+import { KnownRecords } from './known-records.ts'
 import { JobLog, type NewRecord } from './log.ts'
 import {
   type Attempt,
@@ -58,11 +59,11 @@ import {
   hasSchedule,
   type LogSnapshot,
   type RetryLimits,
-  type StoredRecord,
   toJobAttempt,
   toJobOperation,
 } from './records.ts'
 import { type Expectations, JobReporter, type JobWarner } from './reporter.ts'
+import { countFreeShutdowns } from './retries.ts'
 import type { Slot } from './slots.ts'
 import { type JobLockMetadata, readHolder, toJobRun } from './status.ts'
 import type { JobOptions, JobSkip } from './types.ts'
@@ -117,6 +118,7 @@ export class JobCoordinator {
   readonly #schedule: Schedule
   readonly #storesErrorMessage: boolean
   readonly #log: JobLog
+  readonly #known: KnownRecords
   /** The server's time minus the monotonic clock, as of the last read. */
   #serverOffsetMs: number | undefined
   #stopping = new AbortController()
@@ -144,6 +146,7 @@ export class JobCoordinator {
     this.#client = dependencies.client
     this.#storesErrorMessage = storeErrorMessage
     this.#log = new JobLog(dependencies, name)
+    this.#known = KnownRecords.of(dependencies.client)
     this.reporter = new JobReporter(dependencies.client, this, warn)
   }
 
@@ -404,8 +407,11 @@ export class JobCoordinator {
         const error = toStoredError(thrown, this.#storesErrorMessage)
         return finish({ type: 'failed', ...attempt, error: { ...error, ...interruption } })
       },
-      onSucceeded: ({ at }: StoredRecord) => {
-        if (!attempt.isRerun) reporter.update({ lastSuccessAt: at, dueAt: period.end })
+      onSucceeded: (record) => {
+        if (!attempt.isRerun) {
+          this.#known.recordOwnSuccess(this.logQueueName, record, state)
+          reporter.update({ lastSuccessAt: record.stored.at, dueAt: period.end })
+        }
         reporter.emit('succeeded')
       },
       onFailed: () => reporter.emit('failed'),
@@ -416,7 +422,7 @@ export class JobCoordinator {
     // The record gets this schedule, for which nothing is due because of another one's crash.
     const isSameSchedule = hasSchedule(crashed, this.#schedule)
     const dueAt = Math.min(state.dueAt, isSameSchedule ? crashed.dueAt : Infinity)
-    const { owner, writtenAt: _, elapsedTtlMs: __, ...attempt } = crashed
+    const { owner, writtenAt: _, elapsedTtlMs: __, position: ___, ...attempt } = crashed
     const failure = { ...attempt, type: 'failed', dueAt } as const
     const record = { ...this.#createRecord(failure), owner: { label: undefined, ...owner } }
     await this.#send((retry) => this.#log.append(record, retry), limit)
@@ -426,10 +432,24 @@ export class JobCoordinator {
 
   // The log
 
-  /** Reads the state of the job. If the log has another schedule or none, it records this one. */
+  /**
+   * Reads the state of the job. It first writes back what the server has lost. If the log has
+   * another schedule or none, it records this one.
+   */
   async read(limit: WaitLimit = NO_WAIT): Promise<JobState> {
     const readLog = (retry: RetryLimit): Promise<LogSnapshot> => this.#log.readConsistently(retry)
+    const known = this.#known.get(this.logQueueName)
     let snapshot = await this.#send(readLog, limit)
+    // The same ID lets any number of replicas write one record. But a repeated `pauseJob` may have
+    // left a tombstone for it, and have lost its own record.
+    for (const hasNewId of [false, true]) {
+      const readAt = snapshot.isServerTime ? snapshot.now : this.now
+      const lost = this.#known.findLost(this.logQueueName, known, snapshot.records, readAt)
+      if (lost.length === 0) break
+      for (const record of lost)
+        await this.#send((retry) => this.#log.restore(record, hasNewId, retry), limit)
+      snapshot = await this.#send(readLog, limit)
+    }
     const latest = findLatest(snapshot.records)
     if (!hasSchedule(latest, this.#schedule)) {
       const dueAt = latest && moveDueAt(latest, this.#schedule, snapshot.now)
@@ -449,7 +469,11 @@ export class JobCoordinator {
     const history = summarize(snapshot, this.#schedule, this.calendar)
     const { lastSuccess, dueAt, pause } = history
     this.reporter.update({ lastSuccessAt: lastSuccess?.at, dueAt, pausedAt: pause?.at })
-    return { ...snapshot, ...history }
+    const state = { ...snapshot, ...history }
+    this.#known.recordRead(this.logQueueName, known, state, () =>
+      getRecordTtlMs(this.calendar, now),
+    )
+    return state
   }
 
   /** Records the schedule for a call of `Admin`, which outlasts a short outage. */
@@ -503,18 +527,20 @@ function planAttempt(
   const named = triggers.map(({ record }) => record).find((record) => record.type === 'rerun')
   const originalAt = getOriginalAt(previous ?? named ?? { scheduledAt })
   const isRerun = scheduledAt < state.period.start
+  // A started replica also retries an attempt of `run`.
+  const limits = retryLimits ?? previous?.retryLimits
   return {
     runId: String(lease.fencingToken),
     scheduledAt,
     originalAt: originalAt === scheduledAt ? undefined : originalAt,
     attempt: (previous?.attempt ?? 0) + 1,
+    shutdowns: (previous && countFreeShutdowns(previous, limits)) || undefined,
     startedAt: state.now,
     dueAt: state.success || isRerun ? state.dueAt : Math.min(state.dueAt, scheduledAt),
     triggerIds: triggerIds.length > 0 ? triggerIds : previous?.triggerIds && [],
     isRerun: isRerun || undefined,
     removalId: state.removal?.id ?? previous?.removalId,
-    // A started replica also retries an attempt of `run`.
-    retryLimits: retryLimits ?? previous?.retryLimits,
+    retryLimits: limits,
   }
 }
 

@@ -8,6 +8,7 @@ import { DAY_MS } from '../util/time-units.ts'
 import type { Duration } from '../validation/duration.ts'
 import { checkLength, checkType, parseFiniteDuration } from '../validation/validate.ts'
 import { checkTimeZone, refuseMisleadingZone } from './check-time-zone.ts'
+import { refuseOtherDialects } from './other-dialects.ts'
 import { unwrapRanges } from './unwrap-ranges.ts'
 import { getOffsetMs } from './utc-offset.ts'
 
@@ -16,8 +17,6 @@ const MAX_CRON_LENGTH = 512
 const EXPECTED_CRON = "a cron expression, such as '30 2 * * 1-5', '@daily' or '@every 35m'"
 /** The last second, minute, hour, day and month. */
 const FIELD_MAXIMUMS = [59, 59, 23, 31, 12]
-const QUESTION_MARK_ADVICE =
-  'replace ? with *, write weekdays as names (Quartz and AWS count from SUN = 1, holdfast from SUN = 0), and remove the year, even if it is * (the sixth field of AWS, or the seventh of Quartz)'
 const INTERVAL_PREFIX = /^\s*@every\b/i
 /** The resolution of a cron expression, and of the times that operators see. */
 const MIN_INTERVAL_MS = 1000
@@ -53,7 +52,8 @@ export interface ScheduleOptions {
  * that another version has started is still listed.
  *
  * @throws `TypeError` if an interval has a time zone.
- * @throws `RangeError` if the expression has a `?`, or the zone is a misleading abbreviation.
+ * @throws `RangeError` if the expression is in another dialect, or the zone is a misleading
+ *   abbreviation.
  */
 export function resolveSchedule(options: ScheduleOptions): Schedule {
   const { cron, timeZone = 'UTC' } = options
@@ -62,9 +62,7 @@ export function resolveSchedule(options: ScheduleOptions): Schedule {
     throw new ArgumentTypeError(
       `timeZone does not apply to ${describeValue(cron)}, which counts from the Unix epoch; remove the time zone, or use a cron expression for a local time`,
     )
-  // Quartz and AWS require a `?`. croner would accept it, and misread their weekdays and years.
-  if (cron.includes('?'))
-    throw new ArgumentRangeError(`cron is ${describeValue(cron)}; ${QUESTION_MARK_ADVICE}`)
+  refuseOtherDialects(cron)
   refuseMisleadingZone(timeZone)
   return { cron, timeZone }
 }
@@ -77,6 +75,12 @@ function checkCronText(cron: unknown): void {
 /** Whether an expression is meant as a fixed interval, such as `@every 35m`. It may be invalid. */
 export function isInterval(cron: unknown): boolean {
   return typeof cron === 'string' && INTERVAL_PREFIX.test(cron)
+}
+
+/** Whether an expression names times of day, without a `*` or a step, as `30 2,14 * * *` does. */
+export function hasFixedTimes(cron: string): boolean {
+  if (cron.includes('@')) return !isInterval(cron) && !/@hourly/i.test(cron)
+  return !/[*/]/.test(cron.trim().split(/\s+/).slice(0, -3).join())
 }
 
 /**
@@ -111,8 +115,7 @@ export function createCalendar({ cron, timeZone }: Schedule): Calendar {
  * a skipped hour, unless that hour ends at midnight, as in Greenland.
  */
 function findSkippedOccurrences({ cron, timeZone }: Schedule, { start, end }: Period): number[] {
-  const timeFields = cron.trim().split(/\s+/).slice(0, -3)
-  if (timeFields.length === 0 || /[*/]/.test(timeFields.join())) return []
+  if (cron.includes('@') || !hasFixedTimes(cron)) return []
   const toLocal = (at: number): number => at + getOffsetMs(timeZone, at)
   // In UTC, the expression yields the local times without any gap.
   const localSchedule = parseCron(cron, 'UTC')

@@ -1,7 +1,7 @@
 /** What the records of a job's log say about one schedule, and which of them are still needed. */
 
 import { DAY_MS } from '../util/time-units.ts'
-import type { Calendar, Period, Schedule } from './cron.ts'
+import { type Calendar, hasFixedTimes, type Period, type Schedule } from './cron.ts'
 import {
   type Attempt,
   type AttemptRecord,
@@ -12,7 +12,6 @@ import {
   isTrigger,
   type JobRecord,
   type LogSnapshot,
-  type RetryLimits,
   tryCreateCalendar,
 } from './records.ts'
 import { moveOccurrence } from './zones.ts'
@@ -20,8 +19,8 @@ import { moveOccurrence } from './zones.ts'
 /** How far another clock may be ahead without being wrong. The default of Kerberos. */
 export const MAX_CLOCK_SKEW_MS: number = 5 * 60_000
 /**
- * If the server's clock is set back by less than this, no occurrence runs again. As in Vixie cron, a
- * larger step counts as the correction of a wrong clock.
+ * If the server's clock is set back by less than this, no fixed time of day runs again. As in Vixie
+ * cron, a larger step counts as the correction of a wrong clock, and other jobs follow the clock.
  */
 const MAX_CLOCK_STEP_MS = 3 * 60 * 60_000
 /** How late a replica with a fast clock may be for an occurrence before the others take over. */
@@ -34,8 +33,6 @@ const KEPT_OUTCOME_COUNT = 3
 const RERUN_OUTCOME_MS = 60_000
 /** Each is a record, which every read of the log carries. */
 export const MAX_RERUNS = 100
-/** Keeps a backoff finite. */
-const MAX_DOUBLINGS = 60
 /** etcd counts a TTL down in whole seconds. */
 const TTL_RESOLUTION_MS = 1000
 
@@ -84,9 +81,11 @@ export interface JobState extends LogSnapshot, History {}
  * Returns the time from which recorded occurrences are ignored. What a wrong clock has recorded for
  * the distant future must not stop the job until then.
  */
-function getHorizon({ records, now, isServerTime }: LogSnapshot, calendar: Calendar): number {
-  if (isServerTime) return Math.max(calendar(now).end, now + MAX_CLOCK_STEP_MS)
-  const horizon = Math.max(calendar(now).end, now + MAX_CLOCK_SKEW_MS)
+function getHorizon(snapshot: LogSnapshot, { cron }: Schedule, calendar: Calendar): number {
+  const { records, now, isServerTime } = snapshot
+  const maxStepMs = isServerTime && hasFixedTimes(cron) ? MAX_CLOCK_STEP_MS : MAX_CLOCK_SKEW_MS
+  const horizon = Math.max(calendar(now).end, now + maxStepMs)
+  if (isServerTime) return horizon
   // While a replica with a fast clock keeps running the job, ignoring it would double the runs.
   // A single occurrence does not show that: its clock may have been wrong only during a boot.
   const distant = records.filter(isAttempt).filter((each) => getOriginalAt(each) >= horizon)
@@ -100,8 +99,13 @@ function getHorizon({ records, now, isServerTime }: LogSnapshot, calendar: Calen
 
 export function summarize(snapshot: LogSnapshot, schedule: Schedule, calendar: Calendar): History {
   const { records, now } = snapshot
-  const horizon = getHorizon(snapshot, calendar)
-  const credible = records.filter((record) => !isAttempt(record) || getOriginalAt(record) < horizon)
+  const horizon = getHorizon(snapshot, schedule, calendar)
+  // On etcd, `getOperationTime` corrects the clock of an operator.
+  const credible = records.filter((record) =>
+    isAttempt(record)
+      ? getOriginalAt(record) < horizon
+      : record.at < horizon || !snapshot.isServerTime,
+  )
   const attempts = selectOutcomes(credible)
     .map((attempt) => moveAttempt(attempt, schedule))
     .sort((a, b) => a.scheduledAt - b.scheduledAt || a.attempt - b.attempt)
@@ -114,8 +118,8 @@ export function summarize(snapshot: LogSnapshot, schedule: Schedule, calendar: C
   const getSkipsUntil = (record: JobRecord): number =>
     findDueAt(record) ?? calendar(getOperationTime(record, now)).end
   const pause = records.findLast(({ type }) => type === 'paused')
-  const resumed = records.findLast(({ type }) => type === 'resumed')
-  const removals = records.filter(({ type }) => type === 'removed')
+  const resumed = credible.findLast(({ type }) => type === 'resumed')
+  const removals = credible.filter(({ type }) => type === 'removed')
   const skipsUntil = resumed ? getSkipsUntil(resumed) : 0
   const removedUntil = Math.max(0, ...removals.map(getSkipsUntil))
   const removal = removals.at(-1)
@@ -198,19 +202,6 @@ export function selectPendingTriggers(records: readonly JobRecord[]): JobRecord[
   return records
     .slice(records.findLastIndex(({ type }) => type === 'removed') + 1)
     .filter((record) => isTrigger(record) && !findAttemptOfTrigger(records, record.id))
-}
-
-/** Returns when the attempt after a failed one is due, or `Infinity` if the limits allow none. */
-export function getRetryAt(
-  failure: Pick<AttemptRecord, 'attempt' | 'at' | 'scheduledAt' | 'originalAt'>,
-  { maxAttempts, backoffMs, startWithinMs }: RetryLimits,
-  now: number,
-): number {
-  const { attempt, at } = failure
-  const dueAt = at + backoffMs * 2 ** Math.min(attempt - 1, MAX_DOUBLINGS)
-  const isAllowed =
-    attempt < maxAttempts && Math.max(dueAt, now) <= getOriginalAt(failure) + startWithinMs
-  return isAllowed ? dueAt : Infinity
 }
 
 /** Returns one record for each attempt. A late success refutes the crash that was presumed. */

@@ -1,21 +1,24 @@
 /**
  * Scheduled jobs.
  *
- * | File             | Responsibility                                          |
- * | ---------------- | ------------------------------------------------------- |
- * | `scheduler.ts`   | when a started job makes an attempt                     |
- * | `coordinator.ts` | whether an attempt may begin, for every kind of trigger |
- * | `cron.ts`        | the occurrences of a schedule                           |
- * | `zones.ts`       | which of them are the same in two time zones            |
- * | `slots.ts`       | how many attempts a client makes at once                |
- * | `attempt.ts`     | the outcome of one attempt                              |
- * | `log.ts`         | the records on the server, which `records.ts` defines   |
- * | `history.ts`     | what those records mean                                 |
- * | `reporter.ts`    | events and warnings                                     |
- * | `status.ts`      | what operators see                                      |
- * | `operations.ts`  | what operators do                                       |
- * | `follow.ts`      | what has become of an operator's trigger                |
- * | `wake-ups.ts`    | how idle replicas learn of an operation                 |
+ * | File               | Responsibility                                          |
+ * | ------------------ | ------------------------------------------------------- |
+ * | `scheduler.ts`     | when a started job makes an attempt                     |
+ * | `coordinator.ts`   | whether an attempt may begin, for every kind of trigger |
+ * | `cron.ts`          | the occurrences of a schedule                           |
+ * | `zones.ts`         | which of them are the same in two time zones            |
+ * | `slots.ts`         | how many attempts a client makes at once                |
+ * | `attempt.ts`       | the outcome of one attempt                              |
+ * | `log.ts`           | the records on the server, which `records.ts` defines   |
+ * | `history.ts`       | what those records mean                                 |
+ * | `retries.ts`       | which attempts count, and when the next one is due      |
+ * | `known-records.ts` | what a client writes back after a loss of data          |
+ * | `reporter.ts`      | events and warnings                                     |
+ * | `status.ts`        | what operators see                                      |
+ * | `waiting-list.ts`  | which jobs they see waiting for a slot                  |
+ * | `operations.ts`    | what operators do                                       |
+ * | `follow.ts`        | what has become of an operator's trigger                |
+ * | `wake-ups.ts`      | how idle replicas learn of an operation                 |
  */
 
 import type { ClientServices } from '../core/client-services.ts'
@@ -30,6 +33,7 @@ import {
   warnOfLossAfterCommit,
 } from '../primitives/critical-section.ts'
 import type { LockClientDependencies } from '../primitives/lockable.ts'
+import { onAbort } from '../util/abort.ts'
 import { checkArguments } from '../validation/check-arguments.ts'
 import { parseDuration } from '../validation/duration.ts'
 import { checkNotGenerator, finishWork } from '../validation/unfinished-work.ts'
@@ -70,7 +74,7 @@ export function createJob<T>(
     const waitMs = wait === undefined ? wait : parseDuration(wait, 'wait')
     // A job that runs another one would wait for its own slot.
     const isNested = getEnclosingLocksOfClient(client).some(({ lease }) => leasesOfRuns.has(lease))
-    const slot = isNested ? undefined : new Slot(client)
+    const slot = isNested ? undefined : new Slot(client, coordinator.logQueueName)
     try {
       const attempt = await coordinator.beginAttempt(waitMs, undefined, slot)
       return attempt.status === 'active' ? await runAttempt(client, attempt, fn) : attempt
@@ -137,6 +141,11 @@ async function runAttempt<T>(
     'lost',
     () => void attempt.recordFailure(lease.loss, lease.signal),
   )
+  // The process may be gone before a slow function ends, and the shutdown would count as a crash.
+  const stopWatchingShutdown = onAbort(lease.signal, () => {
+    const { reason } = lease.signal
+    if (reason instanceof ClosedError) void attempt.recordFailure(reason, lease.signal)
+  })
   let returned: { readonly result: T } | undefined
   let endsWithCommit = false
   let result: JobResult<T> | undefined
@@ -161,6 +170,7 @@ async function runAttempt<T>(
     stopWatchingExit()
     stopWatchingRequests()
     stopWatchingLoss()
+    stopWatchingShutdown()
     // After a termination signal, the signals of the leases abort a moment later.
     if (client.shutdown.isTerminating) lease.interrupt(new ClosedError())
     // A function that was told to stop may have returned without finishing its work.
@@ -175,6 +185,7 @@ async function runAttempt<T>(
     const recording = attempt.recordFailure(error, lease.signal)
     abortRemainingWork(lease, error)
     await recording
+    await attempt.handOver()
     throw error
   }
   const running = runAndRelease(

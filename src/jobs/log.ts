@@ -68,6 +68,14 @@ export class JobLog {
     if (status !== 'held') throw new UnavailableError(this.#name, `the record was ${status}`)
   }
 
+  /** Writes a lost record again. A tombstone can refuse it, which only the next read shows. */
+  async restore(lost: NewRecord, hasNewId: boolean, retry: RetryLimit): Promise<void> {
+    const id = hasNewId ? this.#client.timing.runtime.token() : lost.stored.id
+    const record = { ...lost, stored: { ...lost.stored, id } }
+    const options = { priority: 'urgent', lockName: this.#name } as const
+    await this.#client.retrier.send(this.#toCommand(record), options, retry)
+  }
+
   /** Like `append`, but does not keep the process alive. */
   async appendInBackground(record: NewRecord): Promise<void> {
     const outcome = await this.#client.dispatcher.sendInBackground(this.#toCommand(record))

@@ -5,7 +5,6 @@ import { ArgumentRangeError, ArgumentTypeError, HoldfastError } from '../errors/
 import { registerTasks } from '../primitives/background-task.ts'
 import type { LockClientDependencies } from '../primitives/lockable.ts'
 import { describeValue, didYouMean } from '../util/describe-value.ts'
-import { DAY_MS } from '../util/time-units.ts'
 import {
   checkFullName,
   checkOptionNames,
@@ -24,6 +23,7 @@ import {
   type LogSnapshot,
   type Operation,
   parseRecords,
+  PAUSE_TTL_MS,
   RECORD_RETENTION_MS,
   tryCreateCalendar,
 } from './records.ts'
@@ -31,8 +31,6 @@ import type { JobOperationOptions, JobTriggerOptions } from './types.ts'
 import { wakeReplicas } from './wake-ups.ts'
 import { moveOccurrence } from './zones.ts'
 
-/** Each record needs a TTL, but a pause must not end by itself. */
-const PAUSE_TTL_MS = 10 * 366 * DAY_MS
 /** Limits the search for a close match. */
 const MAX_SEARCHED_JOBS = 10_000
 /** A calendar needs an earlier occurrence, and a record has no negative time. */

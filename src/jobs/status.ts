@@ -9,7 +9,7 @@ import { registerTasks } from '../primitives/background-task.ts'
 import type { LockClientDependencies } from '../primitives/lockable.ts'
 import { checkFullName } from '../validation/validate.ts'
 import { isInterval } from './cron.ts'
-import { getRetryAt, type History, summarize } from './history.ts'
+import { type History, summarize } from './history.ts'
 import { getLogQueueName, JobLog } from './log.ts'
 import {
   type AttemptRecord,
@@ -20,7 +20,9 @@ import {
   toJobOperation,
   tryCreateCalendar,
 } from './records.ts'
+import { getLastAttemptNumber, getRetryAt, isFreeShutdown } from './retries.ts'
 import type { JobAttempt, JobRun, JobStatus } from './types.ts'
+import { createWaitingLookup, type WaitingLookup } from './waiting-list.ts'
 
 /** A run is overdue just before it has taken a whole period, so that the next call reports it. */
 export const OVERDUE_SHARE = 0.9
@@ -40,7 +42,8 @@ export async function inspectJob(
   checkFullName(name)
   await registerTasks(dependencies.client, `job:${name}`)
   const log = new JobLog(dependencies, name)
-  return readStatus(dependencies, name, log, await log.readForMonitoring())
+  const isWaiting = createWaitingLookup(dependencies.client)
+  return readStatus(dependencies, name, log, await log.readForMonitoring(), isWaiting)
 }
 
 /** Implements `Admin.listJobs`. */
@@ -55,11 +58,14 @@ export async function* listJobs(
     [getLogQueueName(dependencies, prefix)],
     0,
   )) {
+    const isWaiting = createWaitingLookup(dependencies.client)
     const reads = page.map(async (snapshot) => {
       const name = snapshot.name.slice(nameOffset)
       const log = new JobLog(dependencies, name)
       const parsed = log.parse(snapshot)
-      return isRemoved(parsed.records) ? undefined : readStatus(dependencies, name, log, parsed)
+      return isRemoved(parsed.records)
+        ? undefined
+        : readStatus(dependencies, name, log, parsed, isWaiting)
     })
     yield* (await Promise.all(reads)).filter((status) => status !== undefined)
   }
@@ -105,6 +111,7 @@ async function readStatus(
   name: string,
   log: JobLog,
   snapshot: LogSnapshot,
+  isWaiting: WaitingLookup,
 ): Promise<JobStatus | undefined> {
   const holder = await readHolder(dependencies, name)
   const runId = String(holder?.fencingToken)
@@ -132,19 +139,35 @@ async function readStatus(
   const failures = ended.filter(({ type }) => type !== 'succeeded')
   const lastSuccess = successes.at(-1)
   const lastFailure = failures.at(-1)
-  const expectedAt = calendar(now - MISSED_AFTER_MS).start
-  const isAttempted = (attempts.at(-1)?.scheduledAt ?? 0) >= expectedAt
+  const lacksAttempt = (at: number): boolean =>
+    dueAt <= at && (attempts.at(-1)?.scheduledAt ?? 0) < at
+  // A job that waits for a slot still runs its current occurrence, but not the one before.
+  const isMissed =
+    !currentRun &&
+    lacksAttempt(calendar(now - MISSED_AFTER_MS).start) &&
+    (lacksAttempt(calendar(period.start - 1).start) || !(await isWaiting(log.queueName)))
+  const unmended = failures.filter((failure) => !successes.some((each) => mends(each, failure)))
+  // A shutdown is a failure if no replica takes over, or its occurrence ends without a success.
+  const last = runs.at(-1)
+  const isHandedOver = async (failure: AttemptRecord): Promise<boolean> =>
+    isFreeShutdown(failure, failure.retryLimits) &&
+    dueAt >= period.start &&
+    (failure !== last ||
+      now < failure.at + MISSED_AFTER_MS ||
+      currentRun !== undefined ||
+      (await isWaiting(log.queueName)))
+  const isFailing = (await Promise.all(unmended.map(isHandedOver))).includes(false)
   const hasFailedLast =
     lastAttempt && lastAttempt === attempts.at(-1) && failures.includes(lastAttempt)
   const mayRetry = hasFailedLast && !pause && !removal && !currentRun
   const zoneSuffix = isInterval(latest.cron) ? '' : ` (${toSafeString(latest.timeZone)})`
   return {
     name,
-    schedule: toSafeString(latest.cron) + zoneSuffix,
+    schedule: toSafeString(latest.cron.replaceAll('\t', ' ')) + zoneSuffix,
     nextAt: new Date(Math.max(period.end, history.removedUntil, pause ? 0 : history.skipsUntil)),
     dueAt: new Date(dueAt),
-    isFailing: failures.some((failure) => !successes.some((success) => mends(success, failure))),
-    isMissed: dueAt <= expectedAt && !isAttempted && !currentRun,
+    isFailing,
+    isMissed,
     lastSuccess: lastSuccess && toJobAttempt(lastSuccess),
     lastFailure: lastFailure && toJobAttempt(lastFailure),
     attempts: ended.toReversed().map((attempt) => ({
@@ -182,7 +205,7 @@ function predictRetry(
   const at = failure.type === 'failed' ? failure.at : now
   const retryAt = getRetryAt({ ...failure, at }, retryLimits, now)
   if (!(retryAt >= 0 && retryAt < period.end)) return { nextRetry: undefined, hasGivenUp: true }
-  const { maxAttempts } = retryLimits
+  const maxAttempts = getLastAttemptNumber(failure, retryLimits)
   return {
     nextRetry: { at: new Date(retryAt), attempt: attempt + 1, maxAttempts },
     hasGivenUp: false,

@@ -8,7 +8,7 @@ interface Field {
 }
 
 /** Second, minute, hour, day, month and weekday. */
-const FIELDS: readonly Field[] = [
+export const FIELDS: readonly Field[] = [
   { first: 0, last: 59 },
   { first: 0, last: 59 },
   { first: 0, last: 23 },

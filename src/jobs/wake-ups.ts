@@ -3,9 +3,9 @@
  * records, which each client watches and polls once, so the cost does not grow with its jobs. A
  * wake-up is only a hint: if it is lost, the job's own, slower poll finds the change.
  *
- * A server that restarts may lose its data, and an operator cannot pause a job that it has
- * forgotten. So the first poll that succeeds after a sign of a restart wakes all jobs, each of which
- * records its schedule again if that is missing.
+ * A server that restarts may lose its data. So the first poll that succeeds after a sign of a
+ * restart wakes all jobs, each of which writes back what is missing: its schedule, a pause and its
+ * success. That poll comes within the lock delay, before a new process can start a run.
  */
 
 import { createSharedRequest } from '../command.ts'
@@ -13,12 +13,15 @@ import type { ClientServices } from '../core/client-services.ts'
 import { FAIL_FAST } from '../core/dispatch/retrier.ts'
 import { inspectQueue } from '../core/inspect.ts'
 import { runWithoutLocks } from '../core/lock-context.ts'
+import type { Timer } from '../runtime/runtime.ts'
 import { Sleeper } from './sleeper.ts'
 
 /** Without the client's prefix, because an operator may name the same job with another one. */
 const QUEUE_NAME = 'job-wake-up:'
 /** The delay of a trigger on a server without notifications. */
 const POLL_INTERVAL_MS = 15_000
+/** The same from a sign of a restart until the server has replied. */
+const RECOVERY_POLL_INTERVAL_MS = 1000
 /** A wake-up outlasts a few failed polls. */
 const TTL_MS = 4 * POLL_INTERVAL_MS
 
@@ -31,7 +34,7 @@ const MAX_SIGNS_IN_A_ROW = 2
 /** The metadata of a wake-up, which is compared as text. */
 const toKey = (logQueueName: string): string => JSON.stringify({ jobLog: logQueueName })
 
-/** Never rejects, because the operator's change is already stored. */
+/** Never rejects, because the change that it announces is already stored. */
 export async function wakeReplicas(client: ClientServices, logQueueName: string): Promise<void> {
   const { dispatcher, retrier, timing } = client
   const request = {
@@ -78,6 +81,9 @@ class WakeUpWatcher {
   readonly #unwatch: (() => void) | undefined
   readonly #unsubscribe: () => void
   #mayHaveRestarted = false
+  /** How many polls in a row have followed a sign of a restart. */
+  #signCount = 0
+  #recoveryTimer: Timer | undefined
   /** The hints since the last poll, without the first one, which says that the watch has begun. */
   #hintCount = -1
 
@@ -90,9 +96,13 @@ class WakeUpWatcher {
       this.#hintCount += 1
       runtime.after(0, () => this.#sleeper.wake())
     }
-    // This waits for the next poll, so a connection that keeps failing causes no storm of reads.
-    this.#unsubscribe = client.dispatcher.subscribe(({ type }) => {
-      if (type === 'resync') this.#mayHaveRestarted = true
+    this.#unsubscribe = client.dispatcher.subscribe((event) => {
+      if (event.type === 'resync') this.#suspectRestart()
+      // A new server needs no limit, because it is reported only once.
+      else if (event.type === 'new-server' && !event.pendingEvidence) {
+        this.#signCount = 0
+        this.#suspectRestart(0)
+      }
     })
     this.#unwatch = client.dispatcher.watch(QUEUE_NAME, handleHint)
     void runWithoutLocks(() => this.#loop())
@@ -105,7 +115,16 @@ class WakeUpWatcher {
   stop(): void {
     this.#unwatch?.()
     this.#unsubscribe()
+    this.#recoveryTimer?.cancel()
     this.#sleeper.wake()
+  }
+
+  /** The jobs wait for a poll, so a connection that keeps failing causes no storm of reads. */
+  #suspectRestart(delayMs = RECOVERY_POLL_INTERVAL_MS): void {
+    this.#mayHaveRestarted = true
+    if (this.#signCount >= MAX_SIGNS_IN_A_ROW || (this.#recoveryTimer && delayMs > 0)) return
+    this.#recoveryTimer?.cancel()
+    this.#recoveryTimer = this.#client.timing.runtime.after(delayMs, () => this.#sleeper.wake())
   }
 
   async #loop(): Promise<void> {
@@ -114,8 +133,9 @@ class WakeUpWatcher {
     // fake timers by months.
     const isInProcess = client.backend.kind === 'memory' && this.#unwatch
     let seenTokens = new Set<number>()
-    let signCount = 0
     do {
+      this.#recoveryTimer?.cancel()
+      this.#recoveryTimer = undefined
       const isHinted = this.#hintCount > 0
       this.#hintCount = Math.min(this.#hintCount, 0)
       try {
@@ -127,13 +147,13 @@ class WakeUpWatcher {
         // A hint without a wake-up comes from a new connection. On etcd, there is no other sign.
         const hasSign = this.#mayHaveRestarted || (isHinted && records.length === 0)
         this.#mayHaveRestarted = false
-        signCount = hasSign ? signCount + 1 : 0
-        const wakesAll = hasSign && signCount <= MAX_SIGNS_IN_A_ROW
+        this.#signCount = hasSign ? this.#signCount + 1 : 0
+        const wakesAll = hasSign && this.#signCount <= MAX_SIGNS_IN_A_ROW
         for (const { key, wake } of this.listeners) if (wakesAll || keys.has(key)) wake()
       } catch {
         // The jobs report an unavailable server themselves.
-        this.#mayHaveRestarted = true
-        signCount = 0
+        this.#signCount = 0
+        if (this.listeners.size > 0) this.#suspectRestart()
       }
       await this.#sleeper.sleep(isInProcess ? Infinity : POLL_INTERVAL_MS)
     } while (this.listeners.size > 0)

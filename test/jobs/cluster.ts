@@ -32,12 +32,14 @@ export async function createCluster() {
   const starts: string[] = []
   const server = { isDown: false }
   const refs = new Map<string, RequestRef>()
+  const plan: FaultPlan = (_, { name, ownerToken }) => {
+    if (ownerToken) refs.set(ownerToken, { name, ownerToken })
+    return server.isDown ? { lose: 'request' } : undefined
+  }
+  /** Starts a process whose records `loseData` removes too. */
+  const launch = (options?: ProcessOptions): Process => world.createProcess({ plan, ...options })
   const deploy = ({ work, start, process, skewMs = 0, ...options }: ReplicaOptions = {}) => {
-    const plan: FaultPlan = (_, { name, ownerToken }) => {
-      if (ownerToken) refs.set(ownerToken, { name, ownerToken })
-      return server.isDown ? { lose: 'request' } : undefined
-    }
-    const replica = world.createProcess({ plan, ...process })
+    const replica = launch(process)
     replica.runtime.shiftWallClock(skewMs)
     const job = replica.locks.job('report', { cron: '30 2 * * *', ...options }, (context) => {
       const at = new Date(EPOCH + time.now).toISOString().slice(8, 16).replace('T', ' ')
@@ -59,6 +61,7 @@ export async function createCluster() {
     warnings,
     starts,
     server,
+    launch,
     deploy,
     until,
     loseData,

@@ -64,7 +64,61 @@ test('a waiting job delays neither stop nor close, and loses no attempt', async 
   expect([closed.settled, called.error, log]).toMatchObject([true, { code: 'CLOSED' }, ['a']])
   for (const job of defineJobs(createProcess(), ['a', 'b', 'c'], log)) job.start()
   await until(2, '03:00')
-  expect(log.filter((entry) => entry !== 'end')).toEqual(['a', 'b', 'c', 'a #2'])
+  expect(log.filter((entry) => entry !== 'end')).toEqual(['a', 'a #2', 'b', 'c'])
+})
+
+/** Starts ten jobs that take turns from 02:30 to 02:40. */
+async function startTenJobs(cron = NIGHTLY.cron) {
+  const cluster = await createCluster()
+  await cluster.until(2, '02:29:30')
+  const replica = cluster.createProcess({ jobConcurrency: 1 })
+  for (let id = 0; id < 10; id += 1)
+    replica.locks.job(`job ${id}`, { cron }, () => sleep(replica.runtime, MINUTE)).start()
+  const countMissed = async () =>
+    (await Array.fromAsync(cluster.locks.admin.listJobs())).filter((job) => job.isMissed).length
+  return { ...cluster, replica, countMissed }
+}
+
+test('a job that waits for its turn is never listed as missed', async () => {
+  const { time, locks, countMissed, warnings } = await startTenJobs()
+  for (let seconds = 0; seconds < 12 * 60; seconds += 7) {
+    await time.advance(7000)
+    expect(await countMissed()).toBe(0)
+    expect(await locks.admin.inspectJob('job 9')).toMatchObject({ isMissed: false })
+  }
+  expect(warnings).toEqual([])
+})
+
+test.for(['dies', 'closes'])(
+  'waiting jobs are missed a minute after their replica %s',
+  async (end) => {
+    const { until, time, replica, countMissed } = await startTenJobs()
+    await until(2, '02:33:30')
+    if (end === 'dies') replica.runtime.kill()
+    else await time.runUntilSettled(replica.locks.close())
+    await until(2, '02:34:40')
+    expect(await countMissed()).toBe(6)
+  },
+)
+
+test('a job that has waited for its turn beyond its next occurrence is missed', async () => {
+  const { until, countMissed } = await startTenJobs('*/5 * * * *')
+  await until(2, '02:34:30')
+  expect(await countMissed()).toBe(0)
+  await until(2, '02:35:30')
+  expect(await countMissed()).toBe(4)
+})
+
+test('the waiting jobs of a client cost two writes in 20 s, and none once they have run', async () => {
+  const { until, replica } = await startTenJobs()
+  const countWrites = async (from: string, to: string) => {
+    await until(2, from)
+    replica.calls.length = 0
+    await until(2, to)
+    return replica.calls.filter((call) => call === 'acquire' || call === 'release').length
+  }
+  expect(await countWrites('02:31:10', '02:31:50')).toBe(4)
+  expect(await countWrites('02:41', '03:00')).toBe(0)
 })
 
 test('a failure and an outage both free the turn', async () => {

@@ -566,7 +566,7 @@ describe('a restart without data', () => {
   }
 
   test.for(['resync', 'hint', 'failed poll'] as const)(
-    'is noticed by a %s, and all jobs are listed again within 15 s',
+    'is noticed by a %s, and all jobs are listed again within a second',
     async (sign) => {
       const { time, locks, signs, server, loseData, warnings, starts } = await startJobs()
       await loseData()
@@ -576,7 +576,7 @@ describe('a restart without data', () => {
         await time.advance(15_000)
         server.isDown = false
       } else signs[sign]()
-      await time.advance(15_000)
+      await time.advance(1000)
       expect(await Array.fromAsync(locks.admin.listJobs())).toHaveLength(50)
       expect(await locks.admin.pauseJob('report')).toBe(true)
       expect([starts, warnings]).toEqual([[], []])
@@ -590,14 +590,14 @@ describe('a restart without data', () => {
     expect(countRequests()).toBe(1 + 40 + 2 * 50)
   })
 
-  test('costs one read for each job and poll, however often the connection is lost', async () => {
+  test('costs two reads for each job, however often the connection is lost', async () => {
     const { time, countRequests, signs } = await startJobs()
     for (let count = 0; count < 100; count += 1) {
       signs.resync()
       await time.advance(100)
     }
     await time.advance(50_000)
-    expect(countRequests()).toBe(1 + 4 + 50)
+    expect(countRequests()).toBe(1 + 5 + 2 * 50)
   })
 
   test('soon costs nothing on a server that closes the connection after each poll', async () => {

@@ -14,13 +14,21 @@ const TYPES_BY_RANK = ['started', 'failed', 'succeeded'] as const
 
 function createRecord(attempt: number, type: (typeof TYPES_BY_RANK)[number]): AttemptRecord {
   const at = SCHEDULED_AT
-  const times = { at, scheduledAt: at, startedAt: at, dueAt: at, writtenAt: at, elapsedTtlMs: 0 }
+  const times = {
+    at,
+    scheduledAt: at,
+    startedAt: at,
+    dueAt: at,
+    writtenAt: at,
+    elapsedTtlMs: 0,
+    position: 1,
+  }
   const ids = { id: `${attempt} ${type}`, runId: String(attempt) }
   return { ...SCHEDULE, ...times, ...ids, type, attempt, owner: {} }
 }
 
-function readLog(records: readonly JobRecord[]) {
-  const snapshot = { records, now: SCHEDULED_AT + 1000, isServerTime: true }
+function readLog(records: readonly JobRecord[], isServerTime = true) {
+  const snapshot = { records, now: SCHEDULED_AT + 1000, isServerTime }
   return summarize(snapshot, SCHEDULE, createCachedCalendar(SCHEDULE))
 }
 
@@ -55,10 +63,15 @@ test('the cleanup after a failure keeps the last success, in any order of the re
 })
 
 test("a pause ends when the server has counted down the record, if the operator's clock is ahead", () => {
-  const times = { at: NEXT_SCHEDULED_AT, writtenAt: NEXT_SCHEDULED_AT, elapsedTtlMs: 400 }
+  const times = {
+    at: NEXT_SCHEDULED_AT,
+    writtenAt: NEXT_SCHEDULED_AT,
+    elapsedTtlMs: 400,
+    position: 1,
+  }
   const resumed = { ...SCHEDULE, ...times, type: 'resumed', id: 'r', owner: {} } as const
   // By that clock, the next occurrence would be skipped too.
-  expect(readLog([resumed]).skipsUntil).toBe(NEXT_SCHEDULED_AT)
+  expect(readLog([resumed], false).skipsUntil).toBe(NEXT_SCHEDULED_AT)
 })
 
 test('a record that is removed during the read does not count as having lasted its whole TTL', () => {

@@ -31,7 +31,7 @@ const SERVERS = {
 }
 
 test.for(Object.entries(SERVERS))(
-  '%s: the job can be paused again before its own poll of five minutes',
+  '%s: the replica restores the success and the pause before its own poll of five minutes',
   async ([, startServer]) => {
     const { url, restartEmpty } = await startServer()
     const replica = closeAfterTest(connect(url))
@@ -42,10 +42,14 @@ test.for(Object.entries(SERVERS))(
       const status = await inspect()
       return status?.lastSuccess !== undefined && !status.currentRun
     }, 'the first run')
+    await admin.pauseJob('report', { reason: 'provider outage' })
+    // The replica's own call reads the pause.
+    expect(await job.run()).toMatchObject({ status: 'paused' })
+    const { lastSuccess, pause } = (await inspect())!
     await restartEmpty()
-    await until(async () => (await inspect()) !== undefined, 'the return of the job')
-    expect(await inspect()).toMatchObject({ lastSuccess: undefined })
-    expect(await admin.pauseJob('report')).toBe(true)
+    await until(async () => (await inspect())?.lastSuccess !== undefined, 'the return of the job')
+    expect(await inspect()).toMatchObject({ lastSuccess, pause })
+    expect(await admin.resumeJob('report')).toBe(true)
     await job.stop()
   },
 )

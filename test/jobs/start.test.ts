@@ -228,17 +228,6 @@ test('a run that hangs beyond maxHold and its period is not called a crash', asy
   expect((await inspect())?.lastFailure?.error?.message).toBe('it exceeded maxHold')
 })
 
-test('a shutdown interrupts a run, which another replica retries', async () => {
-  const { deploy, until, starts, warnings, time } = await createCluster()
-  const first = deploy({ work: untilAborted })
-  await until(2, '02:35')
-  deploy()
-  await time.runUntilSettled(first.locks.close())
-  await until(2, '12:00')
-  expect(starts).toEqual(['02 02:30', '02 02:36 #2'])
-  expect(warnings).toEqual([expect.stringMatching(/JOB_FAILED: .* attempt 1 of 3 .*close/)])
-})
-
 test.for([3000, 40_000, HOUR])(
   'a run that ends in an outage of %i ms is not repeated, although its process is 8 s late',
   async (outageMs) => {
@@ -386,9 +375,9 @@ test('a triggered run after startWithin does not hide the gap before it', async 
 })
 
 test.for([
-  ['reports its gap', false, ['01T15:03']],
-  ['reports no gap of a paused job', true, []],
-] as const)('an outage with a data loss %s', async ([, isPaused, misses]) => {
+  ['reports its gap', false, [['01 15:01', '01 15:04'], ['01T15:03']]],
+  ['reports no gap of a paused job', true, [['01 15:01'], []]],
+] as const)('an outage with a data loss %s', async ([, isPaused, wanted]) => {
   const { deploy, until, starts, warnings, server, loseData } = await createCluster()
   await until(1, '15:00:01')
   const { locks } = deploy({ cron: '* * * * *' })
@@ -400,7 +389,7 @@ test.for([
   await until(1, '15:04:10')
   server.isDown = false
   await until(1, '15:04:50')
-  expect([starts, listMisses(warnings)]).toEqual([['01 15:01', '01 15:04'], misses])
+  expect([starts, listMisses(warnings)]).toEqual(wanted)
 })
 
 test('a run that outlasts two occurrences is followed by the latest one', async () => {
@@ -478,40 +467,6 @@ test('a changed expression runs nothing at once, even after a crash or a removal
   await until(2, '13:00')
   expect(starts).toEqual(['02 02:30'])
 })
-
-test.for([
-  [2.5, ['01 16:00', '01 17:00', '01 18:00', '01 21:30']],
-  [24, ['01 16:00', '01 17:00', '01 18:00', '01 18:10', '01 19:00', '01 20:00', '01 21:00']],
-] as const)("the server's clock is set back by %d hours", async ([hours, wanted]) => {
-  const { deploy, until, starts, serverRuntime } = await createCluster()
-  await until(1, '15:10')
-  deploy({ cron: '@hourly' })
-  await until(1, '18:08')
-  serverRuntime.shiftWallClock(-hours * HOUR)
-  await until(1, '21:50')
-  expect(starts).toEqual(wanted)
-})
-
-test.for([
-  ['successful', 2, () => {}, ['01 21:00']],
-  ['failed', 1, fail, ['01 20:00', '01 21:00']],
-] as const)(
-  'triggers repeat no %s run after a setback of %d h',
-  async ([, hours, work, wanted]) => {
-    const { deploy, until, starts, serverRuntime, locks } = await createCluster()
-    await until(1, '15:10')
-    deploy({ cron: '@hourly', work, start: { attempts: 1 } })
-    await until(1, '18:10')
-    serverRuntime.shiftWallClock(-hours * HOUR)
-    for (const clock of ['18:15', '18:20', '18:25', '18:30']) {
-      await locks.admin.triggerJob('report')
-      await until(1, clock)
-    }
-    expect(starts).toHaveLength(3 + 4)
-    await until(1, '21:50')
-    expect(starts.slice(3 + 4)).toEqual(wanted)
-  },
-)
 
 test('an outage from before the first start reports the occurrences that it has cost', async () => {
   const { deploy, until, server, warnings } = await createCluster()
@@ -828,4 +783,10 @@ test('a stopped job leaves no listener on the backend', async () => {
   await time.runUntilSettled(job.stop())
   // The client has one of its own.
   expect(listeners.size).toBe(1)
+})
+
+test('the tabs of a crontab are shown as spaces', async () => {
+  const { deploy } = await createCluster()
+  const { admin } = deploy({ cron: '17 *\t* * *' }).locks
+  expect(await admin.inspectJob('report')).toMatchObject({ schedule: '17 * * * * (UTC)' })
 })

@@ -193,14 +193,15 @@ function withDriftInJump(plan: Plan, random: Random): Plan {
 }
 
 /**
- * An occurrence may run again if the server's clock is set back by three hours. On etcd, it may if
- * the clocks of replicas are five minutes apart.
+ * These jobs have no fixed time of day, so an occurrence may run again if the server's clock is set
+ * back by five minutes. On etcd, it may if the clocks of replicas are that far apart.
  */
 function withJobClocks(plan: Plan): Plan {
   const tasks = listLaneTasks(plan)
   if (tasks.every(({ jobPeriodMs }) => jobPeriodMs === 0)) return plan
   if (plan.server.kind !== 'etcd') {
-    const maxSetbackMs = (2.9 * HOUR_MS) / plan.faults.filter(({ kind }) => kind === 'clock').length
+    const maxSetbackMs =
+      (4.9 * MINUTE_MS) / plan.faults.filter(({ kind }) => kind === 'clock').length
     const faults = plan.faults.map((fault) =>
       fault.kind === 'clock' ? { ...fault, byMs: Math.max(fault.byMs, -maxSetbackMs) } : fault,
     )

@@ -41,7 +41,7 @@ export const ls: CliCommand = defineCommand({
   summary: 'list held locks, and jobs',
   description: [
     'List each lock with its status, its holders, how long they have held it, and the number of waiters. Locks that need attention come first, with their status in capitals and an explanation below the table. With PREFIX, list only the names that start with it.',
-    'Then list each job with its schedule, next attempt, last success and last failure. Jobs with a problem come first. A job is FAILING from a failed attempt until its next success, MISSED if an occurrence has had no attempt for a minute, and OVERDUE if its run has taken 90% of the time between two occurrences. It is paused after holdfast job pause.',
+    'Then list each job with its schedule, next attempt, last success and last failure. Jobs with a problem come first. A job is FAILING from a failed attempt until its next success, MISSED if an occurrence has had no attempt for a minute and does not wait for its turn, and OVERDUE if its run has taken 90% of the time between two occurrences. It is paused after holdfast job pause.',
     'An invisible character in a name is shown as its code point, such as ⟨200f⟩. In a pipe or a file, --quiet prints each name exactly as show, release and job accept it. Write -- before a name that starts with a dash.',
     'With --quiet, warnings still go to stderr, for example if the list may be incomplete.',
   ],

@@ -94,3 +94,32 @@ test('the first release leaves a rerun to a new replica, and ignores the record 
   expect(await oldJob.run()).toMatchObject({ status: 'ran' })
   expect(await presentJob.run()).toMatchObject({ status: 'done' })
 })
+
+test('the baseline reads a success and a pause that a new process has written back', async () => {
+  const { old, present } = await connectBoth(baseline)
+  const [oldJob, presentJob] = [old, present].map((client) => client.job('lost', DAILY, () => {}))
+  await oldJob!.run()
+  await old.admin.pauseJob('lost', { reason: 'outage' })
+  await presentJob!.run()
+  const { lastSuccess, pause } = (await old.admin.inspectJob('lost'))!
+  await redis.kill()
+  await redis.start()
+  expect(await old.admin.inspectJob('lost')).toBeUndefined()
+  expect(await presentJob!.run()).toMatchObject({ status: 'paused' })
+  expect(await old.admin.inspectJob('lost')).toMatchObject({ lastSuccess, pause })
+  expect(await old.admin.resumeJob('lost')).toBe(true)
+  for (const job of [oldJob, presentJob]) expect(await job!.run()).toMatchObject({ status: 'done' })
+})
+
+test('the baseline reads the attempts that follow a shutdown', async () => {
+  const closing = (await connectBoth(baseline)).present
+  const { old, present } = await connectBoth(baseline)
+  const interrupted = closing.job('deployed', DAILY, () => void closing.close()).run()
+  await expect(interrupted).rejects.toMatchObject({ code: 'CLOSED' })
+  await present.job('deployed', DAILY, () => {}).run({ wait: '1m' })
+  expect(await old.admin.inspectJob('deployed')).toMatchObject({
+    lastFailure: { attempt: 1, error: { code: 'CLOSED' } },
+    lastSuccess: { attempt: 2 },
+    isFailing: false,
+  })
+})

@@ -13,7 +13,15 @@ import { DAY_MS, MINUTE_MS } from '../../../src/util/time-units.ts'
 import type { CaseCounter } from '../../harness/history/exemptions.ts'
 import type { Violation } from '../../harness/history/history.ts'
 import { formatDate, LocalCalendar } from './calendar.ts'
-import type { Call, DailyHistory, Replica, Run, Span, StoredAttempt } from './history.ts'
+import {
+  type Call,
+  type DailyHistory,
+  overlaps,
+  type Replica,
+  type Run,
+  type Span,
+  type StoredAttempt,
+} from './history.ts'
 import { type DailyPlan, MAX_SKEW_MS } from './plan.ts'
 
 /** The difference between two clocks, the resolution of a TTL, and the delay of a message. */
@@ -262,10 +270,6 @@ export class DailyChecker {
 
 function getBackoffMs({ attempt }: Run, firstBackoffMs: number): number {
   return firstBackoffMs * 2 ** (attempt - 1)
-}
-
-function overlaps(a: Span, b: Span): boolean {
-  return a.from < b.until && b.from < a.until
 }
 
 function formatTime(at: number): string {

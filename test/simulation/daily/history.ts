@@ -7,6 +7,10 @@ export interface Span {
   until: number
 }
 
+export function overlaps(a: Span, b: Span): boolean {
+  return a.from < b.until && b.from < a.until
+}
+
 /** From one call of `start` until its stop. */
 export interface Replica extends Span {
   readonly process: string

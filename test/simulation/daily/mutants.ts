@@ -146,7 +146,7 @@ export const dailyMutants: readonly Mutant[] = [
   {
     name: 'retry-skips-backoff',
     description: 'a retry starts at once',
-    patches: [{ file: HISTORY, find: 'at + backoffMs * ', replace: 'at + 0 * ' }],
+    patches: [{ file: 'jobs/retries.ts', find: 'at + limits.backoffMs * ', replace: 'at + 0 * ' }],
     maxSeeds: 300,
   },
   {
