@@ -31,9 +31,13 @@ export async function shrink(plan: Plan, library: Library): Promise<RunResult> {
 }
 
 function* generateSmallerPlans(plan: Plan): Generator<Plan> {
-  const { processes, faults, network, knobs = [], daily } = plan
+  const { processes, faults, network, knobs = [], daily, restarts } = plan
   if (daily) {
     for (const steps of without(daily.steps)) yield { ...plan, daily: { ...daily, steps } }
+    return
+  }
+  if (restarts) {
+    for (const steps of without(restarts.steps)) yield { ...plan, restarts: { ...restarts, steps } }
     return
   }
   if (processes.length > 1)
@@ -84,13 +88,14 @@ function* without<T>(items: readonly T[]): Generator<T[]> {
 export function formatReport({ plan, events, traceLines, violations }: RunResult): string {
   const allLines = [...events.map(formatEvent), ...traceLines]
   const sorted = allLines.toSorted((a, b) => Number.parseFloat(a) - Number.parseFloat(b))
+  const jobPlan = plan.daily ?? plan.restarts
   return [
     `seed ${plan.seed}, shrunk to ${plan.processes.length} processes and ${plan.faults.length} faults:`,
     ...(plan.features ? [`  features: ${plan.features.join(', ')}`] : []),
     ...plan.processes.flatMap(({ name, maxInFlight, waiterSlotsPerName }) =>
       plan.hasLoad ? `  ${JSON.stringify({ name, maxInFlight, waiterSlotsPerName })}` : [],
     ),
-    ...(plan.daily ? [`  ${JSON.stringify({ ...plan.daily, steps: undefined })}`] : []),
+    ...(jobPlan ? [`  ${JSON.stringify({ ...jobPlan, steps: undefined })}`] : []),
     ...(plan.crowd ? [`  crowd: ${plan.crowd}`] : []),
     ...(plan.knobs ?? []).map(({ file, name, value }) => `  ${file}: ${name} = ${value}`),
     ...plan.faults.map((fault) => `  ${JSON.stringify(fault)}`),

@@ -19,6 +19,7 @@ test.each([
   ['etcd', MODELS.etcd.generatePlan],
   ['detached', MODELS.detached.generatePlan],
   ['daily-jobs', MODELS['daily-jobs'].generatePlan],
+  ['job-restarts', MODELS['job-restarts'].generatePlan],
   ['swarm-memory', MODELS['swarm-memory'].generatePlan],
   ['swarm-cas', MODELS['swarm-cas'].generatePlan],
   ['swarm-etcd', MODELS['swarm-etcd'].generatePlan],
