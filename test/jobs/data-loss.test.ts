@@ -82,38 +82,26 @@ test('a success is written back only while it is the current one', async () => {
   expect([starts.length, (await inspect())?.attempts.length]).toEqual([2, 1])
 })
 
-test.for(['resumeJob', 'removeJob'] as const)(
-  'a process that comes back after %s does not pause the job again',
-  async (operation) => {
-    const { deploy, launch, until, inspect } = await createCluster()
-    deploy()
-    await until(1, '15:01')
-    const { locks } = launch()
-    const job = locks.job('report', NIGHTLY, () => {})
-    await locks.admin.pauseJob('report')
+test.for([
+  ['resumeJob', 2],
+  ['removeJob', 2],
+  // By then, the record of the resume has expired.
+  ['resumeJob', 40],
+] as const)(
+  'a process that comes back after %s, on day %i, restores no pause',
+  async ([operation, day]) => {
+    const { launch, until, inspect } = await createCluster()
+    const job = launch().locks.job('report', NIGHTLY, () => {})
+    const { admin } = launch().locks
+    await job.run()
+    await admin.pauseJob('report')
     expect(await job.run()).toMatchObject({ status: 'paused' })
-    await launch().locks.admin[operation]('report')
-    // The record of a resume or a removal outlasts the first day, and not the last one.
-    for (const day of [2, 40]) {
-      await until(day, '12:00')
-      expect(await job.run()).toMatchObject({ status: 'done' })
-      expect(await inspect()).toMatchObject({ pause: undefined })
-    }
+    await admin[operation]('report')
+    await until(day, '12:00')
+    expect(await job.run()).toMatchObject({ status: 'ran' })
+    expect(await inspect()).toMatchObject({ pause: undefined })
   },
 )
-
-test('a pause that was last seen weeks ago is not taken for lost', async () => {
-  const { deploy, launch, until } = await createCluster()
-  deploy()
-  await until(1, '15:01')
-  const job = launch().locks.job('report', NIGHTLY, () => {})
-  const { admin } = launch().locks
-  await admin.pauseJob('report')
-  expect(await job.run()).toMatchObject({ status: 'paused' })
-  await admin.resumeJob('report')
-  await until(40, '12:00')
-  expect(await job.run()).toMatchObject({ status: 'done' })
-})
 
 test('a resume that the replicas have seen holds after a loss', async () => {
   const { deployThree, launch, until, starts, loseData } = await createCluster()

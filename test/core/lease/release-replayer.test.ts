@@ -141,7 +141,8 @@ test('a replay does not end a later hold of the same client', async () => {
 test("the removal of a job's records is replayed, and spares the records of a later run", async () => {
   const { time, server, locks, peer, failOver } = setUp()
   const job = peer.job('report', DAILY, () => {})
-  await time.runUntilSettled(job.run())
+  // In another process, because one that has seen the success would write it back.
+  await time.runUntilSettled(locks.job('report', DAILY, () => {}).run())
   const restore = server.snapshot()
   await locks.admin.removeJob('report')
   failOver(restore)
@@ -149,6 +150,7 @@ test("the removal of a job's records is replayed, and spares the records of a la
   expect(await time.runUntilSettled(job.run())).toMatchObject({ status: 'ran' })
   failOver()
   await time.advance(100)
+  expect(await locks.admin.inspectJob('report')).toMatchObject({ lastSuccess: { attempt: 1 } })
   expect(await time.runUntilSettled(job.run())).toMatchObject({ status: 'done' })
 })
 
