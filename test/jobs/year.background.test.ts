@@ -42,6 +42,8 @@ interface Run {
   endedAt?: number
   /** A paused process can outlive its lease, so only its signal protects the next run. */
   wasPaused?: boolean
+  /** A graceful shutdown costs no attempt. */
+  wasShutDown?: boolean
   hasSucceeded?: boolean
 }
 
@@ -123,7 +125,10 @@ class Service {
     }
     this.faults.push(fault)
     if (fault === 'throw') throw new Error('planned failure')
-    if (fault === 'deploy') void locks.close().then(replace)
+    if (fault === 'deploy') {
+      run.wasShutDown = true
+      void locks.close().then(replace)
+    }
     if (fault === 'crash') {
       run.endedAt = this.now
       replace()
@@ -195,11 +200,12 @@ test('in a year of faults, pauses and triggers, no occurrence is missed, repeate
   for (const [at, attempts] of runsByOccurrence) {
     const outcomes = attempts.map((run) => [run.attempt, run.hasSucceeded === true])
     // Only the last attempt succeeds, and the job gives up only after all of them.
-    const mayFail = attempts.length === ATTEMPTS
+    const freeCount = attempts.filter(({ wasShutDown }) => wasShutDown).length
+    const mayFail = attempts.length === ATTEMPTS + freeCount && !attempts.at(-1)!.wasShutDown
     const lastOutcome: unknown = mayFail ? expect.any(Boolean) : true
     expect(outcomes, new Date(at).toISOString()).toEqual(
       attempts
-        .slice(0, ATTEMPTS)
+        .slice(0, ATTEMPTS + freeCount)
         .map((_, index) => [index + 1, index === attempts.length - 1 ? lastOutcome : false]),
     )
     const delayMs = attempts[0]!.startedAt - at - (downtimes.has(at) ? 40 * MINUTE : 0)
