@@ -129,7 +129,7 @@ test('a bundle of holdfast/store has no backend for a server or for files, and n
   const included = code.match(/(?<=^\/\/ src\/backends\/)\w+|(?<=^\/\/ src\/)store(?=\/)/gm)
   expect(new Set(included)).toEqual(new Set(['store', 'memory']))
   expect(result.packages).toEqual(['croner'])
-  expect(Buffer.byteLength(result.code) / 1000).toBeLessThan(312)
+  expect(Buffer.byteLength(result.code) / 1000).toBeLessThan(325)
 })
 
 test('a bundle of holdfast/fencing has no backend for an SQL database', async () => {

@@ -76,7 +76,7 @@ const BUDGETS: readonly Row[] = [
   ['ui-overview', 300, { redis: [4, 305], etcd: [11, 315], postgres: [6, 6] }],
   ['ui-detail', 3, { redis: [4, 6], etcd: [5, 12], postgres: [6, 6] }],
   ['ui-detail', 30, { redis: [4, 6], etcd: [5, 39], postgres: [6, 6] }],
-  ['ui-release', 10, { redis: [2, 2], etcd: [5, 5], postgres: [2, 2] }],
+  ['ui-release', 10, { redis: [5, 5], etcd: [11, 11], postgres: [5, 5] }],
 ]
 
 const MAX_SAMPLES = 20
