@@ -42,7 +42,7 @@ test('a function that returns because of a signal is not a success', async () =>
   onTestFinished(() => void child.kill('SIGKILL'))
   expect(await once(child, 'exit')).toEqual([null, 'SIGTERM'])
   expect(await closeAfterTest(connect(url)).admin.inspectJob('export')).toMatchObject({
-    isFailing: true,
+    lastFailure: { attempt: 1, error: { name: 'Interrupted', code: 'CLOSED' } },
     lastSuccess: undefined,
   })
 })

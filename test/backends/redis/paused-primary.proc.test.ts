@@ -101,8 +101,10 @@ test('commands for a hung shard fail fast, and a reset does not disturb the othe
     expect(await inFlight).toBeNull()
     expect(await stalled).toMatchObject({ code: 'UNAVAILABLE' })
     expect(await inspect(healthyName)).toBeNull()
-    // No `resync` renews the locks. The hung shard may fail over, so its releases are replayed.
-    for (const event of events) expect(event).toEqual({ type: 'failover', isPartial: true })
+    // The hung shard may fail over, so the holders check their locks, and its releases are replayed.
+    expect(events).toContainEqual({ type: 'resync' })
+    for (const event of events.filter(({ type }) => type !== 'resync'))
+      expect(event).toEqual({ type: 'failover', isPartial: true })
   }
   await Promise.all(backends.map(check))
 })
