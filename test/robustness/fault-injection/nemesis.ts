@@ -121,7 +121,8 @@ async function takeOverAfterExit(
   // Its other acquisitions would wait for the detached lease, and delay a graceful shutdown.
   await acquirer.stopWorkloads()
   const handover = await acquirer
-    .call('acquireDetached', { name, ttlMs: 3 * pool.ttlMs })
+    // It must outlast the exit, even on a busy machine. The successor's renewal shortens it.
+    .call('acquireDetached', { name, ttlMs: 8 * pool.ttlMs })
     // The previous fault may still make this acquisition fail. The worker then exits without a
     // lease.
     .catch(() => undefined)
