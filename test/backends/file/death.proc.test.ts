@@ -279,7 +279,10 @@ test('after kill -9, a pool that was there before the lock keeps it', async () =
 })
 
 test('after kill -9, the locks are free at once if all children have exited or failed to start', async () => {
-  const { holder, other } = await startTwoWorkers()
+  const url = `file:${createTempDirectory()}`
+  // In a shared session, any new orphan, as the one below, may be a descendant of the holder.
+  const holder = await startWorker(url, LONG_TTL, { hasOwnSession: true })
+  const other = await startWorker(url, LONG_TTL)
   await acquire(holder)
   await holder.evaluate(async () => {
     const { spawn } = process.getBuiltinModule('node:child_process')
@@ -292,6 +295,7 @@ test('after kill -9, the locks are free at once if all children have exited or f
     await new Promise((resolve) => spawn('true').once('close', resolve))
   })
   await holder.kill()
+  spawnSync('sh', ['-c', 'sleep 2 &'], { stdio: 'ignore' })
   expect(await tryAcquire(other)).toBe(true)
 })
 

@@ -25,12 +25,14 @@ export interface WorkerOptions {
   readonly env?: NodeJS.ProcessEnv
   /** The folder of another version of holdfast. */
   readonly root?: string
+  /** See `WorkerProcessOptions.hasOwnSession`. */
+  readonly hasOwnSession?: boolean
 }
 
 export class Worker extends WorkerProcess {
   constructor(
     setup: WorkerSetup,
-    { commandPrefix = [], nodeArgs = [], env, root = ROOT }: WorkerOptions,
+    { commandPrefix = [], nodeArgs = [], env, root = ROOT, hasOwnSession }: WorkerOptions,
   ) {
     const program = join(root, 'test/harness/helpers/worker.ts')
     const argv = [
@@ -41,7 +43,7 @@ export class Worker extends WorkerProcess {
       program,
       JSON.stringify(setup),
     ]
-    super({ name: 'a worker', argv, env }, () => {})
+    super({ name: 'a worker', argv, env, hasOwnSession }, () => {})
   }
 
   /**

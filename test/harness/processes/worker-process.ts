@@ -17,6 +17,8 @@ export interface WorkerProcessOptions {
   /** The command line that starts the worker. */
   readonly argv: readonly string[]
   readonly env?: NodeJS.ProcessEnv | undefined
+  /** Whether the worker leads a new session, which has no process of another test. */
+  readonly hasOwnSession?: boolean | undefined
 }
 
 /** The worker was killed, or exited unexpectedly. */
@@ -54,13 +56,15 @@ export class WorkerProcess {
   #stderr = ''
   #pausedAt: number | undefined
 
-  constructor({ name, argv, env }: WorkerProcessOptions, record: (event: Event) => void) {
+  constructor(options: WorkerProcessOptions, record: (event: Event) => void) {
+    const { name, argv, env, hasOwnSession } = options
     const [program, ...args] = argv as [string, ...string[]]
     this.name = name
     this.#record = record
     this.#child = spawn(program, args, {
       stdio: ['pipe', 'pipe', 'pipe'],
       env: env ?? process.env,
+      detached: hasOwnSession,
     })
     killOnExit(this.#child)
     this.#child.stderr!.setEncoding('utf8').on('data', (text: string) => (this.#stderr += text))
