@@ -157,9 +157,9 @@ test('every import in src/ keeps the rules of its folder', () => {
 
 test.each([
   ['core/lease/lease', '../../primitives/mutex.ts'],
-  ['core/lease/lease', '../wait/acquire-loop.ts'],
+  ['core/lease/lease', '../wait/waiter.ts'],
   ['core/dispatch/dispatcher', '../lease/releaser.ts'],
-  ['core/shutdown/shutdown', '../wait/acquire-loop.ts'],
+  ['core/shutdown/shutdown', '../wait/waiter.ts'],
   ['core/deadlock-detector', '../primitives/mutex.ts'],
   ['backends/etcd/grpc/watches', '../queue/keys.ts'],
   ['backends/etcd/queue/queues', '../notifications/key-watch.ts'],

@@ -16,11 +16,12 @@ import type { ResolvedOptions } from './request/options.ts'
 import { MetadataEncoder } from './request/owner-metadata.ts'
 import { resolvePolicy } from './request/policy.ts'
 import { Shutdown } from './shutdown/shutdown.ts'
-import { acquire, type AcquireDeps } from './wait/acquire-loop.ts'
-import type { Acquisition, Caller } from './wait/acquisition.ts'
+import type { Caller } from './wait/caller.ts'
 import { LimitMonitor } from './wait/limit-monitor.ts'
 import { LocalQueues } from './wait/local-queue.ts'
 import { LockDelay } from './wait/lock-delay.ts'
+import type { WaitReporter } from './wait/wait-reporter.ts'
+import { acquire, type WaiterDeps } from './wait/waiter.ts'
 
 export interface ClientLimits extends DispatcherLimits {
   /** How many callers may wait for one name on the server. The rest waits locally. */
@@ -41,7 +42,7 @@ export interface ClientLimits extends DispatcherLimits {
 
 /** Features that observe the core. They are passed in, because the core does not import them. */
 export interface ClientHooks {
-  watchSlowAcquire(client: ClientServices, acquisition: Acquisition): TimerHandle
+  watchSlowAcquire(client: ClientServices, reporter: WaitReporter): TimerHandle
   watchReleaseRequests(client: ClientServices, lease: LeaseHandle): void
 }
 
@@ -78,7 +79,7 @@ export function createClientServices(
   hooks: ClientHooks,
   log: Log,
 ): ClientServices {
-  const { requestTimeoutMs, waiterTtlMs, claimTimeoutMs, graceMs } = limits
+  const { requestTimeoutMs, graceMs } = limits
   const policy = resolvePolicy(backend.policy)
   const description = {
     kind: backend.kind,
@@ -132,33 +133,21 @@ export function createClientServices(
     },
     watchReleaseRequests: (lease) => hooks.watchReleaseRequests(client, lease),
   }
-  const acquireDeps: AcquireDeps = {
+  const waiterDeps: WaiterDeps = {
+    backend: description,
+    limits,
+    timing,
+    log,
+    dispatcher,
+    renewer,
+    releaser,
+    leaseDeps,
+    localQueues,
+    lockDelay,
+    limitMonitor,
     metadataEncoder,
-    acquisition: {
-      timing,
-      log,
-      dispatcher,
-      localQueues,
-      lockDelay,
-      limitMonitor,
-      shutdown,
-      backend: description,
-      requestTimeoutMs,
-      waiterTtlMs,
-      watchSlowAcquire: (acquisition) => hooks.watchSlowAcquire(client, acquisition),
-    },
-    attempt: {
-      timing,
-      dispatcher,
-      renewer,
-      releaser,
-      leaseDeps,
-      limitMonitor,
-      policy,
-      requestTimeoutMs,
-      waiterTtlMs,
-      claimTimeoutMs,
-    },
+    shutdown,
+    watchSlowAcquire: (reporter) => hooks.watchSlowAcquire(client, reporter),
   }
   const client: ClientServices = {
     backend: description,
@@ -172,7 +161,7 @@ export function createClientServices(
     lockDelay,
     metadataEncoder,
     shutdown,
-    acquire: (options, caller) => acquire(acquireDeps, options, caller),
+    acquire: (options, caller) => acquire(waiterDeps, options, caller),
     wakeSuccessors(lease) {
       for (const { heldLock } of lease.parts) {
         const { name, fencingToken } = heldLock.ref

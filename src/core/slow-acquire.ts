@@ -16,7 +16,8 @@ import { channels, emit, type HoldfastEvents } from './lease/events.ts'
 import { describeOverdueHolder } from './request/format-owner.ts'
 import { isDetachedOwner, isForeignOwner, type Participant } from './request/owner-info.ts'
 import { PARENT_PROCESS_LOCK } from './request/owner-metadata.ts'
-import type { Acquisition } from './wait/acquisition.ts'
+import { countAhead } from './wait/holder-lookup.ts'
+import type { WaitReporter } from './wait/wait-reporter.ts'
 
 type WaitReport = Omit<HoldfastEvents['holdfast:slow-acquire'], 'lockName' | 'kind' | 'waitedMs'>
 
@@ -38,7 +39,8 @@ const DEADLINE_MARGIN_MS = 1000
 const WAIT_ADVICE = 'If such a wait is normal, set the option wait to the longest acceptable time.'
 
 /** Starts the periodic reports for one waiter. Cancel the returned timer when the wait ends. */
-export function watchSlowAcquire(client: ClientServices, wait: Acquisition): TimerHandle {
+export function watchSlowAcquire(client: ClientServices, reporter: WaitReporter): TimerHandle {
+  const wait = reporter.call
   const { options: request, caller } = wait
   const { slowAcquireAfterMs, slowAcquireIntervalMs } = client.limits
   const { name, kind, waitMs } = request
@@ -48,10 +50,10 @@ export function watchSlowAcquire(client: ClientServices, wait: Acquisition): Tim
   const nameLimiter = isWaitExpected ? limiters.expectedWaits : limiters.names
   let isStopped = false
   const reportWait = async (): Promise<void> => {
-    const remainingMs = msBetween(client.timing.timeouts.now(), wait.progress.deadline)
+    const remainingMs = msBetween(client.timing.timeouts.now(), wait.replyDueAt)
     if (remainingMs < DEADLINE_MARGIN_MS) return
     const hasSubscribers = channels['holdfast:slow-acquire'].hasSubscribers
-    const delay = describeServerDelay(client, wait)
+    const delay = reporter.describeServerDelay()
     const isBehindHolder = delay === undefined
     const subject = delay ?? name
     const limiter = isBehindHolder ? nameLimiter : limiters.outages
@@ -63,7 +65,7 @@ export function watchSlowAcquire(client: ClientServices, wait: Acquisition): Tim
     // server. Otherwise each of many waiters would send a needless `inspect`.
     if (!hasSubscribers && !isCheckDue && !PARENT_PROCESS_LOCK && caller.heldLeases.length === 0)
       return
-    const report = await fetchWaitReport(client, wait)
+    const report = await fetchWaitReport(client, reporter)
     const deadlock = report?.holders.length
       ? await findDeadlock(client, request, caller.heldLeases, report.holders)
       : undefined
@@ -116,29 +118,24 @@ function getLimiters(runtime: Runtime): Limiters {
   return limiters
 }
 
-/** Describes an outage or overload. Returns `undefined` if the caller is waiting for a holder. */
-function describeServerDelay({ backend }: ClientServices, wait: Acquisition): string | undefined {
-  if (wait.outageMessage !== undefined || !wait.progress.isThrottled) return wait.outageMessage
-  return `the request is queued in this process, because the server (${backend.kind}) is still working on earlier ones`
-}
-
 /** Describes the wait. Returns `undefined` if the lock was granted and the reply is in flight. */
 async function fetchWaitReport(
   client: ClientServices,
-  wait: Acquisition,
+  reporter: WaitReporter,
 ): Promise<WaitReport | undefined> {
+  const wait = reporter.call
   const heading = `waiting for ${escapeControlChars(wait.options.name)}`
-  const delay = describeServerDelay(client, wait)
+  const delay = reporter.describeServerDelay()
   if (delay !== undefined)
     return { message: `${heading}, ${formatElapsed(wait.waitedMs)}: ${delay}`, holders: [] }
-  const snapshot = await wait.inspect()
+  const snapshot = await reporter.inspect()
   if (!snapshot || snapshot.holders.some(({ fencingToken }) => fencingToken === wait.fencingToken))
     return undefined
   const holders = snapshot.holders.map((each) => toParticipant(each, snapshot.capacity))
   // Report at least one waiter: the caller is still waiting, even if its request has just expired
   // and is missing from the snapshot.
   const waiters = Math.max(1, countWaiters(client, snapshot).waiterCount)
-  const position = Math.min(Math.max(wait.ahead - holders.length, 0) + 1, waiters)
+  const position = Math.min(Math.max(countAhead(wait, snapshot) - holders.length, 0) + 1, waiters)
   const overdueLines = holders.flatMap((each) => {
     const overdue = describeOverdueHolder(each)
     return overdue

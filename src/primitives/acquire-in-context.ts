@@ -12,7 +12,7 @@ import { getEnclosingLocks, type LockFrame } from '../core/lock-context.ts'
 import { traceChannel } from '../core/request/lock-trace.ts'
 import type { ResolvedOptions } from '../core/request/options.ts'
 import type { OwnerInfo } from '../core/request/owner-info.ts'
-import type { Caller } from '../core/wait/acquisition.ts'
+import type { Caller } from '../core/wait/caller.ts'
 import { LockBusyError, isRefusedTry } from '../errors/errors.ts'
 import { traceAcquisition } from './trace-acquisition.ts'
 

@@ -59,7 +59,7 @@ async function acquireSorted(
 ): Promise<MultiLeaseHandle> {
   const { timeouts } = client.timing
   const startedAt = timeouts.now()
-  const deadline = new CallDeadline(startedAt, requests[0]!, client.limits.requestTimeoutMs)
+  const deadline = new CallDeadline(startedAt, requests[0]!, client)
   for (let lossCount = 0; ; lossCount += 1) {
     const leases = await new MultiAcquisition(client, requests, deadline).run(lossCount)
     if (leases) return new MultiLeaseHandle(leases, prefix, msBetween(startedAt, timeouts.now()))

@@ -3,7 +3,7 @@
 import type { InternalLease } from '../core/lease/lease-handle.ts'
 import { type LockTrace, traceChannel, type TracedCall } from '../core/request/lock-trace.ts'
 import type { ResolvedOptions } from '../core/request/options.ts'
-import { classifyFailure } from '../core/wait/acquire-loop.ts'
+import { classifyFailure } from '../core/wait/wait-reporter.ts'
 import { formatError } from '../errors/format-error.ts'
 import type { Log } from '../log/log.ts'
 

@@ -22,10 +22,10 @@ export const livenessMutants: readonly Mutant[] = [
     description: 'a waiter relies on polling while all waiter slots of its client are taken',
     patches: [
       {
-        file: 'core/wait/acquire-attempt.ts',
+        file: 'core/wait/attempt.ts',
         find: "handleEvent(type: 'request-changed' | 'resync'): void {",
         replace:
-          "handleEvent(type: 'request-changed' | 'resync'): void {\n    if (this.#acquisition.isAtWaiterLimit) return",
+          "handleEvent(type: 'request-changed' | 'resync'): void {\n    if (this.#owner.queue?.isAtLimit) return",
       },
     ],
     maxSeeds: 400,

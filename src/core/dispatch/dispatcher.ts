@@ -49,6 +49,7 @@ import {
   type Priority,
   type Work,
 } from './call.ts'
+import { ClientOutage } from './outages.ts'
 import { MIN_SILENCE_MS, ProgressTracker } from './progress-tracker.ts'
 import { RecoveryMonitor } from './recovery-monitor.ts'
 import { getNextResendAt, ResetPolicy } from './reset-policy.ts'
@@ -110,6 +111,7 @@ function compareBatchOrder(a: PendingCall, b: PendingCall): number {
 export class Dispatcher {
   /** Retries sleep through this, so that they wake when the server is back. */
   readonly recovery: RecoveryMonitor
+  readonly outage: ClientOutage
 
   readonly #backend: Backend
   readonly #timing: Timing
@@ -125,7 +127,6 @@ export class Dispatcher {
   readonly #window: AdaptiveWindow
   /** The calls that have a slot, and are sent at the end of this tick. */
   #batch: PendingCall[] = []
-  #outage: { readonly cause: unknown; readonly until: TimeoutInstant } | undefined
   #closedError: BackendError | undefined
   #isFlushScheduled = false
 
@@ -151,28 +152,11 @@ export class Dispatcher {
       },
       (findings, now) => this.#handleTimeoutCheck(findings, now),
     )
+    this.outage = new ClientOutage(timing.timeouts, limits.requestTimeoutMs)
     this.recovery = new RecoveryMonitor(timing, async (name) => {
       const { status } = await this.sendInBackground({ op: 'inspect', name, maxWaiters: 0 })
       return status === 'fulfilled'
     })
-  }
-
-  /**
-   * Set if a connection has failed or a command has timed out since the last result.
-   * `cause` is the last connection error, or `undefined` if there were only timeouts.
-   */
-  get outage(): { readonly cause: unknown } | undefined {
-    const outage = this.#outage
-    return outage && this.#timing.timeouts.now() < outage.until ? outage : undefined
-  }
-
-  /**
-   * The end of a timeout's message: the last connection error since the last result, or nothing.
-   * A resend or a race hides that error from the caller, although it often names the cause.
-   */
-  get timeoutDetail(): string {
-    const cause = this.outage?.cause
-    return cause === undefined ? '' : `; the last error was: ${getErrorMessage(cause)}`
   }
 
   get load(): ServerLoad {
@@ -418,7 +402,7 @@ export class Dispatcher {
     timeoutMs = this.#limits.requestTimeoutMs,
   ): UnavailableError {
     const timeout = formatDuration(timeoutMs)
-    const message = `the server (${this.#backend.kind}) did not respond within ${timeout}${this.timeoutDetail}`
+    const message = `the server (${this.#backend.kind}) did not respond within ${timeout}${this.outage.timeoutDetail}`
     return new UnavailableError(lockName, message)
   }
 
@@ -527,7 +511,7 @@ export class Dispatcher {
     this.#inFlight.remove(call.inFlightNode)
     if (call.command) {
       const now = this.#timing.timeouts.now()
-      this.#outage = undefined
+      this.outage.recordResult()
       const latencyMs = this.#progress.recordReply(call.record, now)
       this.#resets.recordReply(call.record)
       this.#shards.recordReply(call.command, call)
@@ -559,7 +543,7 @@ export class Dispatcher {
     if (isConnectionError) {
       call.wasInterrupted = true
       const now = this.#timing.timeouts.now()
-      this.#recordOutage(error, now)
+      this.outage.recordFailure(error, now)
       if (now >= call.mayResendAt) {
         call.mayResendAt = getNextResendAt(call.record, this.#timeouts.getWithinMs(call), now)
         this.#log.debug(() => `resending ${call.command?.op}: ${describeFailure(error)}`)
@@ -573,21 +557,16 @@ export class Dispatcher {
     call.handler.onError(error)
   }
 
-  #recordOutage(cause: unknown, now: TimeoutInstant): void {
-    // An idle client gets no result, and must not blame a later outage on this error.
-    this.#outage = { cause, until: addMs(now, 2 * this.#limits.requestTimeoutMs) }
-  }
-
   // Timeouts
 
   #handleTimeoutCheck({ resetError, ping, timedOut }: Findings, now: TimeoutInstant): void {
-    if (resetError) this.#recordOutage(resetError, now)
+    if (resetError) this.outage.recordFailure(resetError, now)
     if (ping) {
       this.#batch.push(ping)
       this.#scheduleFlush()
     }
     if (timedOut.length === 0) return
-    if (!this.outage) this.#recordOutage(undefined, now)
+    this.outage.recordFailure(undefined, now)
     this.#log.debug(() => `${formatCount(timedOut.length, 'command')} timed out`)
     for (const call of timedOut) call.handler.onTimeout()
   }

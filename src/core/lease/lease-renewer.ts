@@ -55,7 +55,7 @@ export interface Renewable {
   handleEvent(type: 'request-changed' | 'resync', dueAt?: LeaseInstant): void
 }
 
-/** The renewal state of one request. Only the renewer reads or changes its fields. */
+/** The renewal state of one request. Only the renewer changes its fields. */
 export interface RenewalEntry {
   readonly request: Renewable
   readonly fencingToken: number

@@ -1,5 +1,5 @@
 /**
- * When a call stops waiting for its locks. The names of a multi-lock share one deadline.
+ * When the `wait` of a call ends. The names of a multi-lock share one deadline.
  *
  * If all callers of an overloaded lock have the same `wait`, the first waiter is always about to
  * time out. It leaves before it can claim its grant, and so does the next, so the lock stays idle.
@@ -8,6 +8,7 @@
 
 import { MAX_PENDING_EVIDENCE_MS } from '../../contract.ts'
 import { addMs, type TimeoutInstant } from '../../runtime/instant.ts'
+import type { Runtime } from '../../runtime/runtime.ts'
 
 const MAX_JITTER_MS = 500
 const MAX_JITTER_SHARE_OF_WAIT = 0.1
@@ -23,53 +24,57 @@ interface CallLimits {
   readonly signal: AbortSignal | undefined
 }
 
+interface DeadlineDeps {
+  readonly limits: { readonly requestTimeoutMs: number }
+  readonly lockDelay: { wasUnconfirmedSince(time: TimeoutInstant): boolean }
+}
+
 export class CallDeadline {
   readonly startedAt: TimeoutInstant
-  /** When `wait` ends. The call never times out before that. */
-  waitEndsAt: TimeoutInstant
-  /** When the whole call ends at the latest: at `waitEndsAt`, or after the maximum jitter. */
-  endsAt: TimeoutInstant
   /** Until this time, a try outlasts its `wait` unless it is contended. */
   readonly answerDueAt: TimeoutInstant
-  /** Whether the server has made the call wait for another caller, for any of its names. */
-  isContended = false
   /** The application's signal. The names of a multi-lock get an internal one in any case. */
   readonly signal: AbortSignal | undefined
 
-  readonly #maxJitterMs: number
+  readonly #waitMs: number
+  readonly #lockDelay: DeadlineDeps['lockDelay']
+  #isContended = false
   #jitterMs: number | undefined
-  #isExtended = false
 
-  constructor(
-    startedAt: TimeoutInstant,
-    { waitMs, isTry, signal }: CallLimits,
-    requestTimeoutMs: number,
-  ) {
+  constructor(startedAt: TimeoutInstant, call: CallLimits, { limits, lockDelay }: DeadlineDeps) {
     this.startedAt = startedAt
-    this.waitEndsAt = addMs(startedAt, waitMs)
-    this.endsAt = this.waitEndsAt
-    this.answerDueAt = addMs(startedAt, isTry ? requestTimeoutMs : 0)
-    this.signal = signal
-    this.#maxJitterMs = Math.min(MAX_JITTER_MS, waitMs * MAX_JITTER_SHARE_OF_WAIT)
+    this.answerDueAt = addMs(startedAt, call.isTry ? limits.requestTimeoutMs : 0)
+    this.signal = call.signal
+    this.#waitMs = call.waitMs
+    this.#lockDelay = lockDelay
   }
 
-  /** Gives the call back the time in which the backend has examined a new server. Idempotent. */
-  extendForNewServer(): void {
-    if (this.#isExtended) return
-    this.#isExtended = true
-    this.waitEndsAt = addMs(this.waitEndsAt, MAX_PENDING_EVIDENCE_MS)
-    this.endsAt = addMs(this.endsAt, MAX_PENDING_EVIDENCE_MS)
+  /** The call never times out before this. It gets back the time spent on examining a new server. */
+  get waitEndsAt(): TimeoutInstant {
+    const isExtended = this.#lockDelay.wasUnconfirmedSince(this.startedAt)
+    return addMs(addMs(this.startedAt, this.#waitMs), isExtended ? MAX_PENDING_EVIDENCE_MS : 0)
   }
 
-  /**
-   * Returns when the call leaves a crowded queue, and postpones `endsAt`, so that a multi-lock that
-   * is granted this name still has time for the others. Idempotent.
-   *
-   * @param random - From 0 up to, but not including, 1.
-   */
-  addJitter(random: number): TimeoutInstant {
-    this.#jitterMs ??= random ** JITTER_EXPONENT * this.#maxJitterMs
-    this.endsAt = addMs(this.waitEndsAt, this.#maxJitterMs)
-    return addMs(this.waitEndsAt, this.#jitterMs)
+  /** The time after `wait` that a multi-lock has for its other names, once one has had jitter. */
+  get overtimeMs(): number {
+    return this.#jitterMs === undefined ? 0 : this.#maxJitterMs
+  }
+
+  /** Whether the server has made the call wait for another caller, for any of its names. */
+  get isContended(): boolean {
+    return this.#isContended
+  }
+
+  recordContention(): void {
+    this.#isContended = true
+  }
+
+  /** Returns how long the call stays in a crowded queue after its `wait`. It is drawn only once. */
+  drawJitterMs(runtime: Pick<Runtime, 'random'>): number {
+    return (this.#jitterMs ??= runtime.random() ** JITTER_EXPONENT * this.#maxJitterMs)
+  }
+
+  get #maxJitterMs(): number {
+    return Math.min(MAX_JITTER_MS, this.#waitMs * MAX_JITTER_SHARE_OF_WAIT)
   }
 }

@@ -45,7 +45,7 @@ export interface Applicant {
   /** When it got its slot. */
   readonly admittedAt: TimeoutInstant | undefined
   /** Reads the holders, which the queue then passes to `recordHolder`. */
-  lookUpHolders(): Promise<unknown>
+  lookUpHolders(): void
 }
 
 /** The end of a caller's wait. */
@@ -141,7 +141,7 @@ export class AdmissionControl {
     } else if (!this.#isActive && isAborted) {
       // Without a grant, only the holders tell overload from a slow holder or an outage. A caller
       // whose `wait` ends has looked them up already. The next abort repeats a failed look-up.
-      caller.lookUpHolders().catch(() => {})
+      caller.lookUpHolders()
     }
     if (caller.admittedAt === undefined) return
     // Among callers that churn, a lucky one is granted the lock after a short wait. So each give-up

@@ -21,12 +21,12 @@ interface SampledWaiter {
   /** 0 while the waiter is in the local queue. */
   readonly fencingToken: number
   readonly waitedMs: number
-  lookUpHolders(): Promise<QueueSnapshot | null>
 }
 
 /** Starts sampling. Cancel the returned timer when the wait ends. */
 export function sampleBlockers(
   waiter: SampledWaiter,
+  lookUpHolders: () => Promise<QueueSnapshot | null>,
   trace: LockTrace,
   timers: TimerQueue<'timeout'>,
 ): TimerHandle {
@@ -34,7 +34,7 @@ export function sampleBlockers(
   let timer: TimerHandle | undefined
   const sample = async (): Promise<void> => {
     // A failed read only costs a link. The waiter's own commands report the outage.
-    const snapshot = await waiter.lookUpHolders().catch(() => null)
+    const snapshot = await lookUpHolders().catch(() => null)
     if (isStopped) return
     const delayMs = Math.max(MIN_INTERVAL_MS, waiter.waitedMs)
     timer = timers.scheduleAfter(delayMs, () => void sample())

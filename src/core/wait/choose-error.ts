@@ -4,7 +4,7 @@
  * where they occur.
  *
  * Callers skip work on `LOCK_BUSY`, so it needs an answer from the server: see
- * `Acquisition.isContended`. Without one, in a known outage, or in the lock delay, the error is
+ * `WaitingCall.isContended`. Without one, in a known outage, or in the lock delay, the error is
  * `UNAVAILABLE`.
  */
 
@@ -19,7 +19,7 @@ import { LOCK_DELAY_CAUSE } from './lock-delay.ts'
 /** What is known about a caller when it gives up. */
 export interface FailedWait {
   readonly waitedMs: number
-  /** See `Acquisition.isContended`. */
+  /** See `WaitingCall.isContended`. */
   readonly isContended: boolean
   /** Whether a confirmed lock delay is in force, in which a holder may be one that never starts. */
   readonly isDelayed?: boolean
@@ -35,7 +35,7 @@ export interface OutageSummary {
   readonly backendKind: string
   /** The last error, or `undefined` if the commands only timed out. */
   readonly cause: unknown
-  /** See `Dispatcher.timeoutDetail`. */
+  /** See `ClientOutage.timeoutDetail`. */
   readonly timeoutDetail?: string | undefined
   readonly durationMs: number
   /** How long a command may go without progress. */
@@ -120,12 +120,19 @@ function chooseOutageError(
 }
 
 /** Whether an outage consists only of timeouts. Any other cause may be a reply, as from a replica. */
-export function isSilence(cause: unknown): boolean {
+function isSilence(cause: unknown): boolean {
   return cause === undefined || isTimeout(cause)
 }
 
+/** Describes an outage that the caller waits out, or for which other callers wait. */
+export function describeCurrentOutage(backendKind: string, cause: unknown): string {
+  if (isServerError(cause)) return cause.message
+  const problem = isSilence(cause) ? 'is not responding' : 'is unavailable'
+  return describeOutage(backendKind, problem, cause)
+}
+
 /** Describes an outage, as in `the server (redis) is unavailable: connect ECONNREFUSED`. */
-export function describeOutage(backendKind: string, problem: string, cause: unknown): string {
+function describeOutage(backendKind: string, problem: string, cause: unknown): string {
   const reason = cause === undefined ? '' : `: ${getErrorMessage(cause)}`
   return `the server (${backendKind}) ${problem}${reason}`
 }

@@ -1,7 +1,7 @@
 /** Finds out who holds the lock that a caller waits for, and describes them for its error. */
 
 import type { BackendPolicy, QueueSnapshot } from '../../contract.ts'
-import { addMs, msBetween, type TimeoutInstant } from '../../runtime/instant.ts'
+import { addMs, DISTANT_PAST, msBetween, type TimeoutInstant } from '../../runtime/instant.ts'
 import type { Timing } from '../../runtime/timing.ts'
 import { formatDuration } from '../../util/format.ts'
 import type { Dispatcher } from '../dispatch/dispatcher.ts'
@@ -11,61 +11,79 @@ import { isLongHold } from '../request/owner-info.ts'
 import { decodeOwnerInfo } from '../request/owner-metadata.ts'
 import type { Blockers } from './choose-error.ts'
 import type { LimitMonitor } from './limit-monitor.ts'
-import { type HolderLookup, type LocalQueue, NO_LOOKUP } from './local-queue.ts'
 import { describeLongHold, findWaitCause, SKIPPED_ADVICE, WAIT_ADVICE } from './wait-cause.ts'
 
 /** The holder is looked up this long before `wait` ends, so that the error can name it. */
 const HOLDER_LOOKUP_LEAD_MS = 500
-/** Timeouts and traces reuse a look-up for this long. An older one may name a former holder. */
+/** Callers reuse a look-up for this long. An older one may name a former holder. */
 const HOLDER_LOOKUP_MAX_AGE_MS = 100
 
-interface LookupDeps {
+export interface LookupDeps {
   readonly timing: Timing
   readonly dispatcher: Dispatcher
   readonly limitMonitor: LimitMonitor
 }
 
-/** Reads the holders. Waiters for one name share a read, because there may be thousands. */
-export function readHolders(
-  { timing, dispatcher, limitMonitor }: LookupDeps,
-  options: ResolvedOptions,
-  queue: LocalQueue | undefined,
-): Promise<QueueSnapshot | null> {
-  if (queue?.pendingSnapshot) return queue.pendingSnapshot
-  const command = { op: 'inspect', name: options.queueName, maxWaiters: 0 } as const
-  const snapshot = dispatcher.send(command, { priority: 'background' }).then((result) => {
-    for (const { metadata } of result?.holders ?? []) limitMonitor.checkHolder(options, metadata)
-    queue?.recordLookup({ snapshot: result, at: timing.timeouts.now() })
-    return result
-  })
-  if (!queue) return snapshot
-  return (queue.pendingSnapshot = snapshot.finally(() => (queue.pendingSnapshot = undefined)))
+/** The result of an `inspect`, and when it arrived. */
+export interface HolderLookup {
+  readonly snapshot: QueueSnapshot | null
+  readonly at: TimeoutInstant
 }
 
-/** Returns the latest look-up of any waiter, if a caller with this `wait` may still use it. */
-export function findRecentLookup(
-  queue: LocalQueue | undefined,
-  waitMs: number,
-  now: TimeoutInstant,
-): HolderLookup | undefined {
-  // The error of a short wait must not name a holder that had left before the call.
-  const maxAgeMs = Math.min(HOLDER_LOOKUP_MAX_AGE_MS, waitMs / 2)
-  return queue?.getLookupSince(addMs(now, -maxAgeMs))
+export const NO_LOOKUP: HolderLookup = { snapshot: null, at: DISTANT_PAST }
+
+/** Reads the holders of one name. Its callers share the reads, because there may be thousands. */
+export class HolderLookups {
+  readonly #onResult: ((lookup: HolderLookup) => void) | undefined
+  #last = NO_LOOKUP
+  #pending: Promise<QueueSnapshot | null> | undefined
+
+  constructor(onResult?: (lookup: HolderLookup) => void) {
+    this.#onResult = onResult
+  }
+
+  read(deps: LookupDeps, options: ResolvedOptions): Promise<QueueSnapshot | null> {
+    const command = { op: 'inspect', name: options.queueName, maxWaiters: 0 } as const
+    return (this.#pending ??= deps.dispatcher
+      .send(command, { priority: 'background' })
+      .then((snapshot) => {
+        for (const { metadata } of snapshot?.holders ?? [])
+          deps.limitMonitor.checkHolder(options, metadata)
+        this.#last = { snapshot, at: deps.timing.timeouts.now() }
+        this.#onResult?.(this.#last)
+        return snapshot
+      })
+      .finally(() => (this.#pending = undefined)))
+  }
+
+  /** Like `read`, but reuses a recent result, so that the reads do not grow with the callers. */
+  async readOrReuse(deps: LookupDeps, options: ResolvedOptions): Promise<QueueSnapshot | null> {
+    // The error of a short wait must not name a holder that had left before the call.
+    const maxAgeMs = Math.min(HOLDER_LOOKUP_MAX_AGE_MS, options.waitMs / 2)
+    const isRecent = msBetween(this.#last.at, deps.timing.timeouts.now()) < maxAgeMs
+    return isRecent ? this.#last.snapshot : this.read(deps, options)
+  }
+
+  /** Returns the look-up that was due at {@link getLookupDueAt}, or a later one. */
+  getAtTimeout(waitMs: number, waitEndsAt: TimeoutInstant): HolderLookup {
+    const maxAgeMs = Math.min(HOLDER_LOOKUP_LEAD_MS + HOLDER_LOOKUP_MAX_AGE_MS, waitMs)
+    return this.#last.at > addMs(waitEndsAt, -maxAgeMs) ? this.#last : NO_LOOKUP
+  }
 }
 
-/** Returns when a caller looks up the holders for the error of its timeout. */
+/** Returns when a caller looks up the holders for its timeout. Without a `wait`, that is never. */
 export function getLookupDueAt(waitMs: number, waitEndsAt: TimeoutInstant): TimeoutInstant {
   return addMs(waitEndsAt, -Math.min(HOLDER_LOOKUP_LEAD_MS, waitMs / 2))
 }
 
-/** Returns the look-up that was due at {@link getLookupDueAt}, or a later one. */
-export function getLookupAtTimeout(
-  queue: LocalQueue | undefined,
-  waitMs: number,
-  waitEndsAt: TimeoutInstant,
-): HolderLookup {
-  const maxAgeMs = Math.min(HOLDER_LOOKUP_LEAD_MS + HOLDER_LOOKUP_MAX_AGE_MS, waitMs)
-  return queue?.getLookupSince(addMs(waitEndsAt, -maxAgeMs)) ?? NO_LOOKUP
+/** Corrects the position of a request, which may be an upper bound, if a snapshot can. */
+export function countAhead(
+  { fencingToken, ahead }: { readonly fencingToken: number; readonly ahead: number },
+  snapshot: QueueSnapshot | null,
+): number {
+  // A shared snapshot may be older than this request, and than some of those ahead of it.
+  if (!snapshot?.fencingTokens?.includes(fencingToken)) return ahead
+  return Math.min(ahead, snapshot.fencingTokens.filter((other) => other < fencingToken).length)
 }
 
 /** A caller at the moment at which it gives up. */

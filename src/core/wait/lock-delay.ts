@@ -4,7 +4,7 @@
  * missing, and stop.
  *
  * The server grants as usual, so the queue keeps its order and its format. The client only keeps a
- * grant from its caller: see `AcquireAttempt`.
+ * grant from its caller: see `waiter.ts`.
  */
 
 import { LOCK_DELAY_MS, type NewServerEvent } from '../../contract.ts'

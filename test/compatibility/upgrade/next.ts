@@ -54,7 +54,7 @@ const postgresPatches = (versions: readonly number[]): Patch[] => [
 
 const NEW_FIELD: readonly Patch[] = [
   {
-    file: 'core/wait/acquire-attempt.ts',
+    file: 'core/wait/attempt.ts',
     find: "{ op: 'acquire', request: this.#request }",
     replace: "{ op: 'acquire', request: Object.assign(this.#request, { colour: 'red' }) }",
   },

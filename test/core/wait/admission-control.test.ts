@@ -262,7 +262,10 @@ describe('the estimates', () => {
   function createDeparture(nowMs: number, waitedMs: number, slotMs: number) {
     const limits = { waitMs: Infinity, isTry: false, signal: new AbortController().signal }
     const caller = {
-      callDeadline: new CallDeadline(toInstant(nowMs - waitedMs), limits, 5000),
+      callDeadline: new CallDeadline(toInstant(nowMs - waitedMs), limits, {
+        limits: { requestTimeoutMs: 5000 },
+        lockDelay: { wasUnconfirmedSince: () => false },
+      }),
       admittedAt: toInstant<'timeout'>(nowMs - slotMs),
       isReader: false,
       lookUpHolders: async () => {},

@@ -89,7 +89,7 @@ describe.concurrent('on the file backend', () => {
     ],
     [
       'a client that releases a detached lease when it closes',
-      'src/core/wait/acquire-attempt.ts',
+      'src/core/wait/waiter.ts',
       'if (!options.isDetached) lease.start()',
       'lease.start()',
       'acquirer-exits',

@@ -3,7 +3,7 @@
 import { REGISTER_PATH } from '../library.ts'
 import type { Mutant } from '../mutant.ts'
 
-const attempt = 'core/wait/acquire-attempt.ts'
+const attempt = 'core/wait/attempt.ts'
 const heldLock = 'core/lease/held-lock.ts'
 const renewer = 'core/lease/lease-renewer.ts'
 const dispatcher = 'core/dispatch/dispatcher.ts'
@@ -83,7 +83,7 @@ export const memoryMutants: readonly Mutant[] = [
       {
         file: attempt,
         find: 'this.ttlMs = ttlMs',
-        replace: 'this.ttlMs = Math.min(deps.claimTimeoutMs, ttlMs)',
+        replace: 'this.ttlMs = Math.min(claimTimeoutMs, ttlMs)',
       },
     ],
     maxSeeds: 400,
@@ -105,9 +105,9 @@ export const memoryMutants: readonly Mutant[] = [
     description: 'a waiter that gives up does not leave the queue',
     patches: [
       {
-        file: attempt,
-        find: 'this.#cancelRequest()\n    this.#reject(error)',
-        replace: 'this.#reject(error)',
+        file: 'core/wait/waiter.ts',
+        find: 'attempt?.cancel()',
+        replace: 'attempt?.discard()',
       },
     ],
     maxSeeds: 400,
@@ -142,8 +142,8 @@ export const memoryMutants: readonly Mutant[] = [
     patches: [
       {
         file: attempt,
-        find: "if (this.#state === 'granted') return\n",
-        replace: "if (this.#state === 'granted') return this.#cancelRequest()\n",
+        find: "if (this.#status === 'granted') return\n",
+        replace: "if (this.#status === 'granted') return this.cancel()\n",
       },
     ],
     maxSeeds: 5000,
@@ -208,7 +208,7 @@ export const memoryMutants: readonly Mutant[] = [
     patches: [
       {
         file: attempt,
-        find: "if (result.status === 'held' || result.status === 'waiting') this.#cancelRequest()\n",
+        find: "if (result.status === 'held' || result.status === 'waiting') this.cancel()\n",
         replace: '',
       },
     ],

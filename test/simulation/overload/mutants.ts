@@ -75,7 +75,7 @@ export const overloadMutants: readonly Mutant[] = [
       {
         file: LOCAL_WAITERS,
         find: 'place.waiter.setSkipped(true)',
-        replace: 'place.waiter.step.abort(place.waiter.createError())',
+        replace: 'place.waiter.fail(Object.assign(new Error(), { code: "LOCK_BUSY" }))',
       },
     ],
     ...FIXED_SEEDS,

@@ -1,0 +1,59 @@
+/**
+ * The states of one caller, from its call until it holds the lock or fails.
+ *
+ * | From            | Trigger                                            | To          |
+ * | --------------- | -------------------------------------------------- | ----------- |
+ * | local           | it gets a waiter slot                              | sending     |
+ * | sending         | the server queues its request                      | queued      |
+ * | sending, queued | the server grants the lock                         | done        |
+ * | sending, queued | its request gets no reply, or is lost              | backing-off |
+ * | sending, queued | it needs no place, and the lock delay is in force  | delayed     |
+ * | backing-off     | the backoff ends                                   | sending     |
+ * | delayed         | the lock delay ends                                | sending     |
+ * | any             | it is refused, or gives up: see `give-up.ts`       | done        |
+ */
+
+import type { TimeoutInstant } from '../../runtime/instant.ts'
+import type { Attempt } from './attempt.ts'
+
+export type WaiterState = Local | Sending | Queued | Delayed | BackingOff | Done
+
+/** Waits in its client, and has no request on the server. */
+interface Local {
+  readonly type: 'local'
+}
+
+/** Waits for the reply to its `acquire`. */
+interface Sending {
+  readonly type: 'sending'
+  readonly attempt: Attempt
+}
+
+/** Waits in the server's queue. During the lock delay, a grant counts as the first place there. */
+interface Queued {
+  readonly type: 'queued'
+  readonly attempt: Attempt
+  readonly since: TimeoutInstant
+}
+
+/** Waits for the end of the lock delay outside the queue, so that nothing takes it for a holder. */
+interface Delayed {
+  readonly type: 'delayed'
+}
+
+/** Waits before its next attempt. */
+export interface BackingOff {
+  readonly type: 'backing-off'
+  /**
+   * - `no-reply`: its `acquire` has failed or timed out.
+   * - `lost-place`: its request or its grant has expired, or the server has lost it.
+   */
+  readonly after: 'no-reply' | 'lost-place'
+  /** The next attempt starts at this time at the latest. */
+  readonly until: TimeoutInstant
+}
+
+/** Holds the lock, or has failed. */
+interface Done {
+  readonly type: 'done'
+}
