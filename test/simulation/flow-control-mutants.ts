@@ -5,6 +5,7 @@ import type { Mutant } from './mutant.ts'
 const BARRIER = 'core/dispatch/release-barrier.ts'
 const CALL_QUEUE = 'core/dispatch/call-queue.ts'
 const DISPATCHER = 'core/dispatch/dispatcher.ts'
+const ADMITTED = 'core/wait/admitted-callers.ts'
 const LOCAL_QUEUE = 'core/wait/local-queue.ts'
 
 export const flowControlMutants: readonly Mutant[] = [
@@ -14,8 +15,8 @@ export const flowControlMutants: readonly Mutant[] = [
     patches: [
       {
         file: 'core/wait/local-waiters.ts',
-        find: 'this.#line.push(place, 0)',
-        replace: 'this.#line.push(place, -this.#nodes.size)',
+        find: 'return this.#places.first?.value.waiter',
+        replace: 'return [...this.#places].at(-1)?.waiter',
       },
     ],
     maxSeeds: 600,
@@ -26,9 +27,8 @@ export const flowControlMutants: readonly Mutant[] = [
     patches: [
       {
         file: LOCAL_QUEUE,
-        find: 'if (wasFull && this.#local) this.#fillSlots(',
-        replace:
-          'if (waiter.fencingToken === 0) return\nif (wasFull && this.#local) this.#fillSlots(',
+        find: 'this.#fillSlots(wasFull)',
+        replace: 'if (waiter.fencingToken === 0) return\nthis.#fillSlots(wasFull)',
       },
     ],
     maxSeeds: 600,
@@ -40,8 +40,8 @@ export const flowControlMutants: readonly Mutant[] = [
     patches: [
       {
         file: LOCAL_QUEUE,
-        find: 'if (index < 0) return this.#local?.remove(waiter)',
-        replace: 'if (index < 0) return',
+        find: 'return this.#local?.remove(waiter)',
+        replace: 'return',
       },
     ],
     maxSeeds: 600,
@@ -52,8 +52,32 @@ export const flowControlMutants: readonly Mutant[] = [
     patches: [
       {
         file: LOCAL_QUEUE,
-        find: 'this.#admitted.length >= Math.min(',
-        replace: 'this.#admitted.length > Math.min(',
+        find: 'this.admitted.all.length >= Math.min(',
+        replace: 'this.admitted.all.length > Math.min(',
+      },
+    ],
+    maxSeeds: 600,
+  },
+  {
+    name: 'overtaking-grant-kept',
+    description: 'a caller takes a grant although a fault has put an earlier caller behind it',
+    patches: [{ file: ADMITTED, find: 'return caller.isOrdered', replace: 'return false' }],
+    maxSeeds: 600,
+  },
+  {
+    name: 'retry-is-overtaken',
+    description: 'a caller that has to rejoin the queue holds back no later caller',
+    patches: [
+      {
+        file: ADMITTED,
+        find: 'isBlocked ||= each.isOrdered &&',
+        replace: 'isBlocked ||= each.isWaitingLocally &&',
+      },
+      { file: ADMITTED, find: 'if (each.isOrdered) each.leavePlace()', replace: ';' },
+      {
+        file: ADMITTED,
+        find: 'if (!each.isOrdered) continue',
+        replace: 'if (!each.hasPlaceSince(this.#rejoinedAt)) continue',
       },
     ],
     maxSeeds: 600,
@@ -64,8 +88,8 @@ export const flowControlMutants: readonly Mutant[] = [
     patches: [
       {
         file: LOCAL_QUEUE,
-        find: 'if (!this.#local?.firstInLine && !this.#hasResumingCaller) return false',
-        replace: 'if (this.localCount >= 0) return false',
+        find: 'return hasLocalWaiter && ',
+        replace: 'return false && ',
       },
     ],
     maxSeeds: 600,

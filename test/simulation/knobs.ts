@@ -56,7 +56,7 @@ export const COUNT_KNOBS: KnobTable = {
   'core/dispatch/shard-breaker.ts': { MAX_TRIAL_COMMANDS: [1] },
   'core/dispatch/progress-tracker.ts': { PING_NAME_COUNT: [2] },
   'core/wait/attempt.ts': { MANY_REQUESTS: [1, 2] },
-  'core/wait/waiter.ts': { CROWDED_QUEUE_LENGTH: [1, 2] },
+  'core/wait/give-up.ts': { CROWDED_QUEUE_LENGTH: [1, 2] },
   'core/wait/blocker-sampler.ts': { MAX_BLOCKERS_PER_SAMPLE: [1] },
   'core/wait/limit-monitor.ts': { MAX_NAMES: [1] },
   'core/wait/wait-cause.ts': { MIN_OVERLOAD_WAITERS: [1] },

@@ -3,7 +3,7 @@
  *
  * In plain FIFO order, a slot goes to a caller that is about to give up. That caller loses to the
  * callers of less busy clients, or leaves just as it is granted the lock, which then stays idle. So
- * once callers keep giving up while the lock changes hands, two rules apply:
+ * once callers keep giving up in a long queue while the lock changes hands, two rules apply:
  *
  * 1. A caller needs enough time left to get through the server's queue.
  * 2. While not even a new caller has enough, the client has fewer slots. Many clients can fill the
@@ -21,6 +21,8 @@ import {
 } from '../../runtime/instant.ts'
 import type { CallDeadline } from '../request/call-deadline.ts'
 
+/** A shorter queue stays in plain FIFO order, however many callers give up. */
+const LONG_QUEUE_LENGTH = 32
 /**
  * How much a wait may exceed the last one. With less, many clients take longer to reach equal
  * shares. With more, a client leaves too much of the queue to one that has no timeouts yet.
@@ -42,8 +44,8 @@ const MAX_ABORT_LEAD = 32
 export interface Applicant {
   readonly callDeadline: CallDeadline
   readonly isReader: boolean
-  /** When it got its slot. */
-  readonly admittedAt: TimeoutInstant | undefined
+  /** When it first sent a request. */
+  readonly firstSentAt: TimeoutInstant | undefined
   /** Reads the holders, which the queue then passes to `recordHolder`. */
   lookUpHolders(): void
 }
@@ -54,6 +56,12 @@ export interface Departure {
   /** The number of callers with a slot, before this one leaves. */
   readonly usedSlots: number
   readonly now: TimeoutInstant
+}
+
+interface GiveUpFacts {
+  readonly isAborted: boolean
+  /** A lower bound for the number of waiters, in this client and on the server. */
+  readonly queueLength: number
 }
 
 /** What one client has learned about one name, from its first give-up until give-ups stop. */
@@ -92,21 +100,8 @@ export class AdmissionControl {
     if (!this.#isActive) return true
     const waitedMs = msBetween(caller.callDeadline.startedAt, now)
     const remainingMs = this.#predictPatienceMs(caller, now) - waitedMs
-    // One slow holder inflates the estimate. Skipping is final, and would drop a patient batch.
+    // One slow holder inflates the estimate. That must not cost a patient batch its turn.
     return remainingMs >= this.#neededMs || this.#isPatient(remainingMs)
-  }
-
-  /**
-   * Returns when a caller's signal will have outlasted those of the others, or `NEVER` if only its
-   * `wait` matters. A signal does not reveal its deadline, so until then it counts as theirs.
-   */
-  getSignalOutlastsAt({ callDeadline }: Applicant, now: TimeoutInstant): TimeoutInstant {
-    const { signal, startedAt, waitEndsAt } = callDeadline
-    if (!signal || this.#abortLead <= 0) return NEVER
-    const outlastsAt =
-      this.#signalsOutlastAt.get(signal) ?? addMs(startedAt, HEADROOM * this.#patienceMs)
-    this.#signalsOutlastAt.set(signal, outlastsAt)
-    return now < outlastsAt && outlastsAt < waitEndsAt ? outlastsAt : NEVER
   }
 
   /** Adds a slot while a patient caller waits, which must not suffer because others give up. */
@@ -130,20 +125,20 @@ export class AdmissionControl {
   }
 
   /** Records that a caller's `wait` has ended, or that its signal has aborted. */
-  recordGiveUp(departure: Departure, isAborted: boolean): void {
+  recordGiveUp(departure: Departure, { isAborted, queueLength }: GiveUpFacts): void {
     const { caller, now } = departure
     const { startedAt } = caller.callDeadline
     this.#patienceMs = Math.max(this.#recallPatienceMs(now), msBetween(startedAt, now))
     this.#lastGiveUpAt = now
     if (isAborted) this.#abortLead = Math.min(MAX_ABORT_LEAD, this.#abortLead + 1)
-    if (this.#lastHandoverAt > startedAt) {
-      this.#isActive ||= msBetween(this.#firstHandoverAt, now) >= this.#patienceMs
-    } else if (!this.#isActive && isAborted) {
-      // Without a grant, only the holders tell overload from a slow holder or an outage. A caller
-      // whose `wait` ends has looked them up already. The next abort repeats a failed look-up.
-      caller.lookUpHolders()
-    }
-    if (caller.admittedAt === undefined) return
+    this.#isActive ||=
+      queueLength >= LONG_QUEUE_LENGTH &&
+      this.#lastHandoverAt > startedAt &&
+      msBetween(this.#firstHandoverAt, now) >= this.#patienceMs
+    // Only a look-up shows the length of the queue, and tells overload from a slow holder. A caller
+    // whose `wait` ends has made one already. The next abort repeats a failed look-up.
+    if (!this.#isActive && isAborted) caller.lookUpHolders()
+    if (caller.firstSentAt === undefined) return
     // Among callers that churn, a lucky one is granted the lock after a short wait. So each give-up
     // raises the estimate, or those grants would keep it too low.
     const raisedMs = HEADROOM * Math.min(this.#neededMs, this.#patienceMs)
@@ -180,8 +175,17 @@ export class AdmissionControl {
   /** Returns how long a caller is expected to wait in total. */
   #predictPatienceMs(caller: Applicant, now: TimeoutInstant): number {
     const { startedAt, waitEndsAt } = caller.callDeadline
-    const mayAbortFirst = this.getSignalOutlastsAt(caller, now) < NEVER
-    return mayAbortFirst ? this.#patienceMs : msBetween(startedAt, waitEndsAt)
+    return this.#mayAbortFirst(caller, now) ? this.#patienceMs : msBetween(startedAt, waitEndsAt)
+  }
+
+  /** A signal does not reveal its deadline, so it counts as the others until it has outlasted them. */
+  #mayAbortFirst({ callDeadline }: Applicant, now: TimeoutInstant): boolean {
+    const { signal, startedAt, waitEndsAt } = callDeadline
+    if (!signal || this.#abortLead <= 0) return false
+    const outlastsAt =
+      this.#signalsOutlastAt.get(signal) ?? addMs(startedAt, HEADROOM * this.#patienceMs)
+    this.#signalsOutlastAt.set(signal, outlastsAt)
+    return now < outlastsAt && outlastsAt < waitEndsAt
   }
 
   /** Lets the longest wait fade, so that neither an early abort nor one long wait prevails. */
@@ -192,5 +196,5 @@ export class AdmissionControl {
 
 /** Returns how much time the next caller needs, judging by how long this one has had its slot. */
 function getNeededMs({ caller, now }: Departure): number {
-  return HEADROOM * msBetween(caller.admittedAt ?? now, now)
+  return HEADROOM * msBetween(caller.firstSentAt ?? now, now)
 }

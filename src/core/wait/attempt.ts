@@ -24,8 +24,11 @@ import type { Grant } from '../lease/held-lock.ts'
 import type { LeaseRenewer, Renewable, RenewalEntry } from '../lease/lease-renewer.ts'
 import type { Releaser } from '../lease/releaser.ts'
 import type { ResolvedOptions } from '../request/options.ts'
+import type { MetadataEncoder } from '../request/owner-metadata.ts'
 import { deriveOwnerToken } from '../request/owner-token.ts'
 import { CLAIM_TIMEOUT_MS, POLLS_PER_CLAIM_TIMEOUT } from '../request/policy.ts'
+import type { Caller } from './caller.ts'
+import type { RetryBackoff } from './retry-backoff.ts'
 
 /** A caller that loses its place doubles its claim timeout up to this. */
 const MAX_CLAIM_TIMEOUT_MS = 4 * CLAIM_TIMEOUT_MS
@@ -43,6 +46,7 @@ export interface AttemptDeps {
   readonly dispatcher: Dispatcher
   readonly renewer: LeaseRenewer
   readonly releaser: Releaser
+  readonly metadataEncoder: MetadataEncoder
   readonly backend: { readonly kind: string; readonly policy: BackendPolicy }
   readonly limits: {
     readonly requestTimeoutMs: number
@@ -56,20 +60,24 @@ export interface AttemptDeps {
 /** The caller of an attempt. Once the attempt has ended, only `recordContention` is called. */
 export interface AttemptOwner {
   readonly options: ResolvedOptions
-  readonly hasSlowReplies: boolean
-  getOverloadBackoffMs(): number
+  readonly caller: Caller
+  readonly backoff: RetryBackoff
+  /** What is left of its `wait`. */
+  readonly remainingMs: number
   recordContention(): void
   handleReply(attempt: Attempt, result: AcquireResult, sentAt: LeaseInstant): void
   /** The `acquire` has failed, or has timed out if `error` is `undefined`. */
   handleNoReply(attempt: Attempt, error: unknown): void
   /** A poll has failed, or has timed out if `error` is `undefined`. The attempt retries it. */
   handlePollFailure(error: unknown): void
-  handleOverdue(): void
   fail(error: unknown): void
 }
 
 interface AttemptOptions {
-  readonly metadata: string
+  /** How long the call has waited so far, for all of its names. */
+  readonly waitedMs: number
+  /** See `OwnerMetadata.isAtWaiterLimit`. */
+  readonly isAtWaiterLimit: boolean
   /** How often an earlier request or grant of the caller has expired. */
   readonly lostPlaceCount: number
   /** How soon the caller needs a reply. */
@@ -88,7 +96,7 @@ export class Attempt implements Renewable {
   readonly ttlMs: number
   /** The `acquire` command. */
   readonly call: Call
-  /** When the server has been silent for so long that the request must have expired. */
+  /** When the request must have expired. Polls time out and back off by what is left until then. */
   deadline: LeaseInstant = NEVER
 
   readonly #deps: AttemptDeps
@@ -109,7 +117,7 @@ export class Attempt implements Renewable {
 
   /** Submits the `acquire` command. */
   constructor(deps: AttemptDeps, owner: AttemptOwner, options: AttemptOptions) {
-    const { metadata, lostPlaceCount, withinMs } = options
+    const { lostPlaceCount, withinMs } = options
     const { queueName, ttlMs, isDetached, kind } = owner.options
     const { claimTimeoutMs, waiterTtlMs } = deps.limits
     this.#deps = deps
@@ -125,7 +133,7 @@ export class Attempt implements Renewable {
       Math.min(doubledMs, maxMs, ttlMs),
       POLLS_PER_CLAIM_TIMEOUT * deps.backend.policy.minPollIntervalMs,
     )
-    const request = this.#createRequest(metadata)
+    const request = this.#createRequest(this.#encodeMetadata(options))
     this.#request = isDetached ? { ...request, detached: true, shortRetention: true } : request
     this.#unroutedEventsAtStart = deps.renewer.unroutedEventCount
     this.call = deps.dispatcher.submit(
@@ -164,16 +172,12 @@ export class Attempt implements Renewable {
   }
 
   get isPaced(): boolean {
-    return this.#owner.hasSlowReplies
+    return this.#owner.backoff.hasSlowReplies
   }
 
   /** The server keeps the request at least until this time. */
   get queuedUntil(): LeaseInstant {
     return this.#queuedUntil
-  }
-
-  get isOverdue(): boolean {
-    return this.deadline <= this.#deps.timing.clock.now()
   }
 
   #createRequest(metadata: string): LockRequest {
@@ -191,6 +195,20 @@ export class Attempt implements Renewable {
       metadata,
     }
     return this.#deps.backend.policy.adaptRequest(request, renewalTtlMs)
+  }
+
+  #encodeMetadata({ waitedMs, isAtWaiterLimit }: AttemptOptions): string {
+    const { options, caller } = this.#owner
+    const { metadataEncoder } = this.#deps
+    const traceparent = options.trace?.traceparent
+    if (waitedMs === 0 && !isAtWaiterLimit && !traceparent)
+      return metadataEncoder.encode(options, caller.metadata)
+    return metadataEncoder.encode(options, {
+      ...caller.metadata,
+      traceparent,
+      ...(waitedMs > 0 && { waitedMs }),
+      ...(isAtWaiterLimit && { isAtWaiterLimit }),
+    })
   }
 
   // Replies and events
@@ -220,7 +238,6 @@ export class Attempt implements Renewable {
 
   /** The request may still exist, because the server or this process was paused, so keep polling. */
   handleDeadline(): void {
-    this.#owner.handleOverdue()
     const now = this.#deps.timing.clock.now()
     this.deadline = addMs(now, this.#deps.limits.requestTimeoutMs)
     this.#deps.renewer.schedule(this.#renewal, now)
@@ -257,7 +274,9 @@ export class Attempt implements Renewable {
   #getNextPollAt(result: WaitingResult, sentAt: LeaseInstant): LeaseInstant {
     const { timing, backend } = this.#deps
     const now = timing.clock.now()
-    if (this.#owner.hasSlowReplies) return addMs(now, this.#owner.getOverloadBackoffMs())
+    const { backoff } = this.#owner
+    if (backoff.hasSlowReplies)
+      return addMs(now, backoff.getOverloadDelayMs(this.#owner.remainingMs))
     const retryAfterMs = this.#throttleStandby(result.retryAfterMs)
     return earliest(
       addMs(sentAt, this.intervalMs),

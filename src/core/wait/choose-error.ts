@@ -13,6 +13,7 @@ import { getErrorMessage } from '../../errors/error-info.ts'
 import { type HoldfastError, LockBusyError, UnavailableError } from '../../errors/errors.ts'
 import { formatCount, formatDuration } from '../../util/format.ts'
 import type { ServerLoad } from '../dispatch/dispatcher.ts'
+import { DATA_LOSS_GRACE_MS } from '../lease/data-loss-monitor.ts'
 import type { ResolvedOptions } from '../request/options.ts'
 import { LOCK_DELAY_CAUSE } from './lock-delay.ts'
 
@@ -23,6 +24,8 @@ export interface FailedWait {
   readonly isContended: boolean
   /** Whether a confirmed lock delay is in force, in which a holder may be one that never starts. */
   readonly isDelayed?: boolean
+  /** Whether the server has just lost the queue, so that its waiters give the holder time to stop. */
+  readonly isAfterDataLoss?: boolean
   readonly load: ServerLoad
   /** Set if the server has not executed the caller's latest commands. */
   readonly outage?: OutageSummary | undefined
@@ -64,6 +67,10 @@ export function chooseError(options: CallerOptions, wait: FailedWait): HoldfastE
   const { outage, waitedMs } = wait
   if (outage && !isNormalSilence(outage)) return chooseOutageError(options, outage)
   if (wait.isDelayed) return createLockDelayError(name, wait.load.backendKind)
+  if (wait.isAfterDataLoss) {
+    const problem = `has lost the queue of this lock, so its waiters give the last holder ${formatDuration(DATA_LOSS_GRACE_MS)} to stop`
+    return createRetryLaterError(name, describeOutage(wait.load.backendKind, problem, undefined))
+  }
   // Without a reply to the latest command, the caller's place in the queue may be stale.
   if (wait.isContended) return new LockBusyError(name, { ...(!outage && wait.blockers), waitedMs })
   const problem = wait.hasExpired
@@ -73,7 +80,10 @@ export function chooseError(options: CallerOptions, wait: FailedWait): HoldfastE
 }
 
 export function createLockDelayError(name: string, backendKind: string): UnavailableError {
-  const problem = describeOutage(backendKind, LOCK_DELAY_CAUSE, undefined)
+  return createRetryLaterError(name, describeOutage(backendKind, LOCK_DELAY_CAUSE, undefined))
+}
+
+function createRetryLaterError(name: string, problem: string): UnavailableError {
   return new UnavailableError(name, `"${name}": ${problem}. Try again, or allow a longer wait`)
 }
 

@@ -11,8 +11,8 @@
  * | `outage`   | without a `wait`, the server has failed for too long       | `UNAVAILABLE`        |
  * | `no-reply` | as `timeout` or `outage`, but its `acquire` is still open  | see below            |
  *
- * The error is `LOCK_BUSY` if the server has told the call to wait, and no outage or lock delay is
- * in force. Otherwise it is `UNAVAILABLE`, or the server's own error. `choose-error.ts` words it.
+ * The error is `LOCK_BUSY` if the server has told the call to wait, and there is no outage, lock
+ * delay or recent data loss. Otherwise it is `UNAVAILABLE`, or the server's own error. `choose-error.ts` words it.
  *
  * A call also fails, without waiting, if it is refused (`refusals.ts`), if an operator removes its
  * request, or if the server reports an error that no retry can fix.
@@ -33,61 +33,53 @@ import {
 import type { Timing } from '../../runtime/timing.ts'
 import type { Dispatcher } from '../dispatch/dispatcher.ts'
 import type { Outage } from '../dispatch/outages.ts'
-import type { CallDeadline } from '../request/call-deadline.ts'
 import type { ResolvedOptions } from '../request/options.ts'
 import { chooseError } from './choose-error.ts'
-import { describeBlockers, type HolderLookup } from './holder-lookup.ts'
+import { describeBlockers, type HolderLookup, NO_LOOKUP } from './holder-lookup.ts'
+import type { LocalQueue, QueueMember } from './local-queue.ts'
+import type { LockDelay } from './lock-delay.ts'
+import type { RetryBackoff } from './retry-backoff.ts'
 import type { WaiterState } from './waiter-state.ts'
 
-export type GiveUpReason = 'aborted' | 'closed' | 'timeout' | 'expired' | 'outage' | 'no-reply'
+/** In a shorter queue, the timeouts are far enough apart to need no jitter. */
+export const CROWDED_QUEUE_LENGTH = 8
+/** Many multi-locks can compete for a name with a short queue, while they wait for earlier names. */
+const CROWDED_MULTI_LOCK_QUEUE_LENGTH = 2
 
-export interface GiveUp {
+type GiveUpReason = 'aborted' | 'closed' | 'timeout' | 'expired' | 'outage' | 'no-reply'
+
+interface GiveUp {
   /** If this is in the future, the waiter asks again then, because the facts may have changed. */
   readonly at: TimeoutInstant
   readonly reason: GiveUpReason
 }
 
 /** The facts about a call that decide when it gives up, and with which error. */
-export interface WaitingCall {
+export interface WaitingCall extends QueueMember {
   readonly options: ResolvedOptions
   readonly state: WaiterState
+  /** The callers of its client for the same name. A try is not among them, and has none. */
+  readonly queue: LocalQueue | undefined
+  readonly backoff: RetryBackoff
   readonly startedAt: TimeoutInstant
-  readonly callDeadline: CallDeadline
   /** When its `wait` ends, before any jitter for this name. */
   readonly timeoutAt: TimeoutInstant
-  /** The outage of its own commands or, while it sends none, of the other callers of its name. */
+  /** The outage of its own commands. */
   readonly outage: Outage | undefined
-  /** The last reply to any caller of its name in this client. */
-  readonly nameRepliedAt: TimeoutInstant
-  /** Whether its previous attempt has ended without a reply. */
-  readonly isRetrying: boolean
-  /** Whether replies are so slow that a grant would expire before it reaches the caller. */
-  readonly hasSlowReplies: boolean
+  /** The length of the queue that it joined, in this client or on the server. */
+  readonly joinedBehind: number
   /**
    * Whether the server has told this call to wait or, before it answered this call, a concurrent
    * call of this client for the same lock. Only then does a timeout give `LOCK_BUSY`.
    */
   readonly isContended: boolean
-  /** Whether it has joined a long queue that still has many waiters. */
-  readonly isCrowded: boolean
-  /** Whether a lock delay is in force, and not merely a search for evidence of one. */
-  readonly isDelayConfirmed: boolean
-  /** Whether `AdmissionControl` has preferred a later caller with more time left. */
-  readonly isSkipped: boolean
-  /** The fencing token of its last request, or 0 if the server has queued none. */
-  readonly fencingToken: number
-  /** The number of holders and waiters ahead of it. */
-  readonly ahead: number
-  /** A lower bound for the number of waiters when its `wait` ends. */
-  readonly waiterCount: number
-  /** The look-up of the holders shortly before its `wait` ends. */
-  readonly lastLookup: HolderLookup
 }
 
 interface GiveUpDeps {
   readonly timing: Timing
   readonly dispatcher: Dispatcher
   readonly backend: { readonly kind: string; readonly policy: BackendPolicy }
+  readonly lockDelay: LockDelay
   readonly shutdown: { readonly isClosed: boolean }
   readonly limits: { readonly requestTimeoutMs: number; readonly waiterTtlMs: number }
 }
@@ -99,14 +91,13 @@ export function findGiveUp(deps: GiveUpDeps, call: WaitingCall, now: TimeoutInst
   const { state, options } = call
   if (options.signal?.aborted) return { at: now, reason: 'aborted' }
   if (deps.shutdown.isClosed) return { at: now, reason: 'closed' }
-  // A queued caller tolerates an unknown error of its polls only while its request lasts.
-  if (state.type === 'queued' && state.attempt.isOverdue && isPermanentError(call.outage?.cause))
-    return { at: now, reason: 'outage' }
   if (options.waitMs === 0) return findEndOfTry(deps, call)
-  // An explicit `wait` also covers outages.
-  return options.hasExplicitTimeout
-    ? findEndOfWait(deps, call, now)
-    : findEndOfOutage(deps, call, now)
+  if (!options.hasExplicitTimeout) return findEndOfOutage(deps, call, now)
+  // A `wait` also covers outages, except an unknown error that has outlasted the caller's request.
+  const endOfWait = findEndOfWait(deps, call, now)
+  if (state.type !== 'queued' || !isPermanentError(call.outage?.cause)) return endOfWait
+  const endOfOutage = findEndOfOutage(deps, call, now)
+  return endOfOutage.at < endOfWait.at ? endOfOutage : endOfWait
 }
 
 /** A call with `wait: 0` waits for one answer, and for the end of a lock delay. */
@@ -129,7 +120,7 @@ function findEndOfWait(deps: GiveUpDeps, call: WaitingCall, now: TimeoutInstant)
   const endsAt = state.type === 'sending' ? timeoutAt : callDeadline.waitEndsAt
   if (now < endsAt) return { at: endsAt, reason: 'timeout' }
 
-  if (now < callDeadline.answerDueAt && !hasAnswer(call)) {
+  if (now < callDeadline.answerDueAt && !hasAnswer(deps, call)) {
     // No reply wakes a try in the local queue, so it asks again each time that its wait has doubled.
     const doubledAt = addMs(now, msBetween(callDeadline.startedAt, now))
     return { at: earliest(callDeadline.answerDueAt, doubledAt), reason: 'timeout' }
@@ -140,37 +131,67 @@ function findEndOfWait(deps: GiveUpDeps, call: WaitingCall, now: TimeoutInstant)
     if (call.outage || !isServed) return { at: now, reason: 'no-reply' }
   }
 
-  if (!call.isCrowded) return { at: timeoutAt, reason: 'timeout' }
+  if (!isCrowded(call)) return { at: timeoutAt, reason: 'timeout' }
   const jitterMs = callDeadline.drawJitterMs(deps.timing.runtime)
   return { at: addMs(callDeadline.waitEndsAt, jitterMs), reason: 'timeout' }
 }
 
 /** Whether the server has said anything about the lock, or has failed to. */
-function hasAnswer(call: WaitingCall): boolean {
-  if (call.callDeadline.isContended || call.isDelayConfirmed) return true
+function hasAnswer(deps: GiveUpDeps, call: WaitingCall): boolean {
+  if (call.callDeadline.isContended || isDelayed(deps, call)) return true
   if (call.state.type === 'local') return call.isContended
-  return call.isRetrying || call.outage !== undefined
+  return call.backoff.isRetrying || call.outage !== undefined
+}
+
+/** A call without a `wait` gives up after one request timeout of an outage. */
+function findEndOfOutage(deps: GiveUpDeps, call: WaitingCall, now: TimeoutInstant): GiveUp {
+  const { requestTimeoutMs, waiterTtlMs } = deps.limits
+  const { type } = call.state
+  const outage = getOutage(deps, call, now)
+  // A local waiter is not told of failures, so it asks again whenever an outage could be too long.
+  if (!outage && type !== 'local') return KEEP_WAITING
+  const endsAt = addMs(outage?.since ?? now, requestTimeoutMs)
+  if (type === 'sending') return { at: endsAt, reason: 'no-reply' }
+  // Once the server has replied, the call waits for as long as the server keeps a request.
+  const repliedAt = call.queue?.outage.repliedAt ?? DISTANT_PAST
+  const hasPlace = (type === 'local' || type === 'queued') && repliedAt >= call.startedAt
+  const expiresAt = hasPlace ? addMs(repliedAt, waiterTtlMs + requestTimeoutMs) : DISTANT_PAST
+  return { at: latest(endsAt, expiresAt), reason: 'outage' }
+}
+
+/** A caller that sends nothing relies on what the other callers of its name have seen. */
+function getOutage(deps: GiveUpDeps, call: WaitingCall, now: TimeoutInstant): Outage | undefined {
+  if (call.state.type !== 'local') return call.outage
+  const { dispatcher, limits } = deps
+  const isSilent =
+    msBetween(dispatcher.progressAt, now) >= limits.requestTimeoutMs &&
+    dispatcher.load.inFlightCount > 0
+  return call.queue?.outage.getForCaller(
+    call.startedAt,
+    isSilent ? dispatcher.progressAt : undefined,
+  )
+}
+
+function isDelayed({ lockDelay }: GiveUpDeps, { options }: WaitingCall): boolean {
+  return lockDelay.find(options.queueName)?.isConfirmed === true
 }
 
 /**
- * A call without a `wait` gives up after one request timeout of an outage. But while the server
- * keeps its request, or would if the caller had sent one, the call waits on.
+ * Whether the caller has joined a long queue that still has many waiters. Its position alone cannot
+ * tell, because that includes the holders, of which a semaphore may have thousands.
  */
-function findEndOfOutage({ limits }: GiveUpDeps, call: WaitingCall, now: TimeoutInstant): GiveUp {
-  const { state, outage, nameRepliedAt } = call
-  const endsAt = outage ? addMs(outage.since, limits.requestTimeoutMs) : NEVER
-  if (state.type === 'local') {
-    // The client sends nothing for a skipped caller, which must not look like an outage.
-    if (call.isSkipped) return KEEP_WAITING
-    const wasReplied = nameRepliedAt >= call.startedAt
-    const expiresAt = wasReplied ? addMs(nameRepliedAt, limits.waiterTtlMs) : DISTANT_PAST
-    const isOver = now >= latest(expiresAt, endsAt)
-    const checkAt = latest(expiresAt, addMs(now, limits.requestTimeoutMs))
-    return { at: isOver ? now : checkAt, reason: 'outage' }
-  }
-  if (!outage) return KEEP_WAITING
-  if (state.type === 'queued' && !(state.attempt.isOverdue && now >= endsAt)) return KEEP_WAITING
-  return { at: endsAt, reason: state.type === 'sending' ? 'no-reply' : 'outage' }
+function isCrowded(call: WaitingCall): boolean {
+  const crowd = call.options.callDeadline ? CROWDED_MULTI_LOCK_QUEUE_LENGTH : CROWDED_QUEUE_LENGTH
+  return Math.min(call.joinedBehind, countWaiters(call)) >= crowd
+}
+
+/** A lower bound for the number of waiters when `wait` ends. */
+function countWaiters(call: WaitingCall): number {
+  return Math.max(getLastLookup(call).snapshot?.omittedWaiters ?? 0, call.queue?.size ?? 0)
+}
+
+function getLastLookup({ queue, options, callDeadline }: WaitingCall): HolderLookup {
+  return queue?.lookups.getAtTimeout(options.waitMs, callDeadline.waitEndsAt) ?? NO_LOOKUP
 }
 
 /** Returns the error of a call that gives up now. */
@@ -179,30 +200,33 @@ export function createGiveUpError(
   call: WaitingCall,
   reason: GiveUpReason,
 ): unknown {
-  const { options, callDeadline, outage, state, isContended } = call
+  const { options, callDeadline, state, queue } = call
   if (reason === 'aborted') return options.signal?.reason
   if (reason === 'closed') return new ClosedError(options.name)
   const { dispatcher, backend, limits } = deps
   const now = deps.timing.timeouts.now()
-  const waitedMs = msBetween(callDeadline.startedAt, now)
-  const wait = { waitedMs, isContended, isDelayed: call.isDelayConfirmed, load: dispatcher.load }
+  const wait = {
+    waitedMs: msBetween(callDeadline.startedAt, now),
+    isContended: call.isContended,
+    isDelayed: isDelayed(deps, call),
+    isAfterDataLoss: now < (queue?.graceEndsAt ?? DISTANT_PAST),
+    load: dispatcher.load,
+  }
   if (reason === 'expired') return chooseError(options, { ...wait, hasExpired: true })
 
-  const { fencingToken, isSkipped, waiterCount } = call
-  const isInLine = state.type === 'local' || state.type === 'queued'
-  const ahead = isInLine ? call.ahead : undefined
+  const outage = getOutage(deps, call, now)
   const blocked = {
-    fencingToken,
-    ahead,
-    isSkipped,
-    waiterCount,
+    fencingToken: call.fencingToken,
+    ahead: state.type === 'local' || state.type === 'queued' ? call.ahead : undefined,
+    isSkipped: queue?.isSkipped(call) === true,
+    waiterCount: countWaiters(call),
     callStartedAt: callDeadline.startedAt,
     now,
   }
   return chooseError(options, {
     ...wait,
-    hasExpired: call.hasSlowReplies,
-    blockers: describeBlockers(call.lastLookup, blocked, backend.policy),
+    hasExpired: call.backoff.hasSlowReplies,
+    blockers: describeBlockers(getLastLookup(call), blocked, backend.policy),
     outage: outage && {
       backendKind: backend.kind,
       cause: outage.cause,

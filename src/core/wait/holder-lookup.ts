@@ -67,7 +67,12 @@ export class HolderLookups {
   /** Returns the look-up that was due at {@link getLookupDueAt}, or a later one. */
   getAtTimeout(waitMs: number, waitEndsAt: TimeoutInstant): HolderLookup {
     const maxAgeMs = Math.min(HOLDER_LOOKUP_LEAD_MS + HOLDER_LOOKUP_MAX_AGE_MS, waitMs)
-    return this.#last.at > addMs(waitEndsAt, -maxAgeMs) ? this.#last : NO_LOOKUP
+    return this.getSince(addMs(waitEndsAt, -maxAgeMs))
+  }
+
+  /** Returns the latest look-up, if it arrived after `time`. */
+  getSince(time: TimeoutInstant): HolderLookup {
+    return this.#last.at > time ? this.#last : NO_LOOKUP
   }
 }
 

@@ -1,120 +1,92 @@
 /**
- * The callers of one name that have no waiter slot. They stand in line for one, in call order.
+ * The callers of one name that have no waiter slot, in call order.
  *
- * A caller is *skipped* if a later one gets a slot first. It leaves the line, so that it cannot run
- * after that call, but keeps waiting until it gives up.
+ * A caller is *skipped* if a later one has got a slot first. The skipped callers are the oldest
+ * ones, so one mark divides them from those that are still in line.
  */
 
-import { NEVER, type TimeoutInstant } from '../../runtime/instant.ts'
-import type { TimerHandle, TimerQueue } from '../../runtime/timer-queue.ts'
-import { Heap, type HeapNode } from '../../util/heap.ts'
+import { LinkedList, type ListNode } from '../../util/linked-list.ts'
 import type { ParentLock } from '../request/owner-info.ts'
 
 export interface LocalWaiter {
   /** The innermost lock that the caller already holds. */
   readonly parentLock: ParentLock | undefined
-  /** Called when the caller leaves the line because it is skipped, and when it returns. */
-  setSkipped(isSkipped: boolean): void
 }
 
 interface Place<Waiter> {
   readonly waiter: Waiter
-  readonly onAdmitted: () => void
+  /** Rises with each caller. */
+  readonly number: number
 }
 
 export class LocalWaiters<Waiter extends LocalWaiter> {
   /** The callers that hold another lock, and so could be part of a deadlock. */
   readonly nested: Set<Waiter> = new Set()
 
-  readonly #timers: TimerQueue<'timeout'>
-  readonly #onRequeued: (waiter: Waiter) => void
-  readonly #line = new Heap<Place<Waiter>>()
-  /** In the order of the line. */
-  readonly #nodes = new Map<Waiter, HeapNode<Place<Waiter>>>()
-  /** Each with the timer that puts it back in line, if there is one. */
-  readonly #skipped = new Map<Waiter, TimerHandle | undefined>()
-
-  /** @param onRequeued - Called when a skipped caller is back in line. */
-  constructor(timers: TimerQueue<'timeout'>, onRequeued: (waiter: Waiter) => void) {
-    this.#timers = timers
-    this.#onRequeued = onRequeued
-  }
+  readonly #places = new LinkedList<Place<Waiter>>()
+  readonly #nodes = new Map<Waiter, ListNode<Place<Waiter>>>()
+  /** The first caller that has not been skipped. */
+  #firstInLine: ListNode<Place<Waiter>> | undefined
+  #addedCount = 0
 
   /** Includes the skipped callers. */
   get size(): number {
-    return this.#nodes.size + this.#skipped.size
+    return this.#places.size
   }
 
-  get firstInLine(): Waiter | undefined {
-    return this.#line.first?.value.waiter
+  /** The oldest caller, whether or not it has been skipped. */
+  get oldest(): Waiter | undefined {
+    return this.#places.first?.value.waiter
+  }
+
+  get hasCallerInLine(): boolean {
+    return this.#firstInLine !== undefined
   }
 
   has(waiter: Waiter): boolean {
-    return this.#nodes.has(waiter) || this.#skipped.has(waiter)
+    return this.#nodes.has(waiter)
   }
 
-  findInLine(isMatch: (waiter: Waiter) => boolean): Waiter | undefined {
-    const first = this.firstInLine
-    // A Map is slow to reach its first key after many deletions.
-    return first && isMatch(first) ? first : this.#nodes.keys().find(isMatch)
+  isSkipped(waiter: Waiter): boolean {
+    return this.#getDistance(waiter) < 0
   }
 
   /** Estimates how many callers are in line before this one. */
   countAhead(waiter: Waiter): number {
-    const node = this.#nodes.get(waiter)
-    const { first, size } = this.#line
-    // The difference also counts callers that have since given up, so cap it at the line's length.
-    return node && first ? Math.min(node.sequence - first.sequence, size - 1) : 0
+    // The distance also counts callers that have since given up, so cap it at the line's length.
+    return Math.max(0, Math.min(this.#getDistance(waiter), this.size - 1))
   }
 
-  /** Adds a caller to the end of the line. Resolves when it is admitted. */
-  add(waiter: Waiter): Promise<void> {
+  findInLine(isMatch: (waiter: Waiter) => boolean): Waiter | undefined {
+    let node = this.#firstInLine
+    while (node && !isMatch(node.value.waiter)) node = node.next
+    return node?.value.waiter
+  }
+
+  add(waiter: Waiter): void {
     if (waiter.parentLock) this.nested.add(waiter)
-    return new Promise((onAdmitted) => this.#enqueue({ waiter, onAdmitted }))
+    const node = this.#places.push({ waiter, number: this.#addedCount++ })
+    this.#nodes.set(waiter, node)
+    this.#firstInLine ??= node
   }
 
   remove(waiter: Waiter): void {
-    this.#dequeue(waiter)
-    this.#skipped.get(waiter)?.cancel()
-    this.#skipped.delete(waiter)
+    const node = this.#nodes.get(waiter)
+    if (node === this.#firstInLine) this.#firstInLine = node?.next
+    this.#places.remove(node)
+    this.#nodes.delete(waiter)
     this.nested.delete(waiter)
   }
 
-  /** Removes a caller that has got a slot, and lets it proceed. */
+  /** Takes out a caller that has got a slot, and skips those before it. A new caller skips all. */
   admit(waiter: Waiter): void {
-    this.#nodes.get(waiter)?.value.onAdmitted()
+    if (!this.isSkipped(waiter)) this.#firstInLine = this.#nodes.get(waiter)
     this.remove(waiter)
   }
 
-  /**
-   * Skips the callers in line before `next`, or all of them if it is a new caller.
-   *
-   * @param getRequeueAt - Returns when a caller goes back to the end of the line, or `NEVER`.
-   */
-  skipUpTo(next: Waiter, getRequeueAt: (waiter: Waiter) => TimeoutInstant): void {
-    while (this.#line.first && this.firstInLine !== next) {
-      const place = this.#line.first.value
-      const at = getRequeueAt(place.waiter)
-      const timer = at < NEVER ? this.#timers.scheduleAt(at, () => this.#requeue(place)) : undefined
-      this.#dequeue(place.waiter)
-      this.#skipped.set(place.waiter, timer)
-      place.waiter.setSkipped(true)
-    }
-  }
-
-  #requeue(place: Place<Waiter>): void {
-    this.#skipped.delete(place.waiter)
-    this.#enqueue(place)
-    place.waiter.setSkipped(false)
-    this.#onRequeued(place.waiter)
-  }
-
-  #enqueue(place: Place<Waiter>): void {
-    this.#nodes.set(place.waiter, this.#line.push(place, 0))
-  }
-
-  #dequeue(waiter: Waiter): void {
-    this.#line.remove(this.#nodes.get(waiter))
-    this.#nodes.delete(waiter)
+  /** Negative for a skipped caller. A caller that is not here counts as the newest. */
+  #getDistance(waiter: Waiter): number {
+    const number = this.#nodes.get(waiter)?.value.number ?? this.#addedCount
+    return number - (this.#firstInLine?.value.number ?? this.#addedCount)
   }
 }

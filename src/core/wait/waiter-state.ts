@@ -1,24 +1,31 @@
 /**
  * The states of one caller, from its call until it holds the lock or fails.
  *
- * | From            | Trigger                                            | To          |
- * | --------------- | -------------------------------------------------- | ----------- |
- * | local           | it gets a waiter slot                              | sending     |
- * | sending         | the server queues its request                      | queued      |
- * | sending, queued | the server grants the lock                         | done        |
- * | sending, queued | its request gets no reply, or is lost              | backing-off |
- * | sending, queued | it needs no place, and the lock delay is in force  | delayed     |
- * | backing-off     | the backoff ends                                   | sending     |
- * | delayed         | the lock delay ends                                | sending     |
- * | any             | it is refused, or gives up: see `give-up.ts`       | done        |
+ * | From              | Trigger                                           | To             |
+ * | ----------------- | ------------------------------------------------- | -------------- |
+ * | new, local        | it has a waiter slot, and its turn has come       | sending        |
+ * | new               | it has to wait for a slot or for earlier callers  | local          |
+ * | sending           | the server queues its request                     | queued         |
+ * | sending, queued   | the server grants the lock                        | done           |
+ * | sending, queued   | its request gets no reply, or is lost             | backing-off    |
+ * | sending, queued   | that happens to an earlier caller                 | local          |
+ * | backing-off       | the backoff ends                                  | sending, local |
+ * | any but done      | it needs no place, and the lock delay is in force | delayed        |
+ * | delayed           | the lock delay ends                               | sending, local |
+ * | any but done      | it is refused, or gives up: see `give-up.ts`      | done           |
  */
 
 import type { TimeoutInstant } from '../../runtime/instant.ts'
 import type { Attempt } from './attempt.ts'
 
-export type WaiterState = Local | Sending | Queued | Delayed | BackingOff | Done
+export type WaiterState = New | Local | Sending | Queued | Delayed | BackingOff | Done
 
-/** Waits in its client, and has no request on the server. */
+/** Has only just called. */
+interface New {
+  readonly type: 'new'
+}
+
+/** Waits in its client, for a waiter slot or until the earlier callers are on the server. */
 interface Local {
   readonly type: 'local'
 }
@@ -42,7 +49,7 @@ interface Delayed {
 }
 
 /** Waits before its next attempt. */
-export interface BackingOff {
+interface BackingOff {
   readonly type: 'backing-off'
   /**
    * - `no-reply`: its `acquire` has failed or timed out.

@@ -13,8 +13,7 @@ import {
   type NotFoundResult,
   type WaitingResult,
 } from '../../contract.ts'
-import { getBackoffMs, getMaxOverloadBackoffMs, withJitter } from '../../errors/backoff.ts'
-import { BackendError, ForceReleasedError } from '../../errors/errors.ts'
+import { BackendError, ForceReleasedError, type HoldfastError } from '../../errors/errors.ts'
 import { type AsyncContext, captureContext } from '../../runtime/async-context.ts'
 import {
   addMs,
@@ -28,22 +27,20 @@ import {
 import type { TimerHandle } from '../../runtime/timer-queue.ts'
 import { onAbort } from '../../util/abort.ts'
 import { CallerOutage, type Outage } from '../dispatch/outages.ts'
-import { DATA_LOSS_GRACE_MS } from '../lease/data-loss-monitor.ts'
 import { type LeaseDeps, LeaseHandle } from '../lease/lease-handle.ts'
 import { endRetention } from '../lease/retention.ts'
 import { CallDeadline } from '../request/call-deadline.ts'
 import type { ResolvedOptions } from '../request/options.ts'
 import type { ParentLock } from '../request/owner-info.ts'
-import type { MetadataEncoder } from '../request/owner-metadata.ts'
-import { getValidityMs } from '../request/validity.ts'
 import type { Closable, Shutdown } from '../shutdown/shutdown.ts'
 import { Attempt, type AttemptDeps, type AttemptOwner } from './attempt.ts'
 import type { Caller } from './caller.ts'
-import { createGiveUpError, findGiveUp, type WaitingCall } from './give-up.ts'
-import { countAhead, getLookupDueAt, type HolderLookup, NO_LOOKUP } from './holder-lookup.ts'
+import { createGiveUpError, CROWDED_QUEUE_LENGTH, findGiveUp, type WaitingCall } from './give-up.ts'
+import { countAhead, getLookupDueAt } from './holder-lookup.ts'
 import type { LocalQueue, LocalQueues, QueueMember } from './local-queue.ts'
 import type { Delay, LockDelay } from './lock-delay.ts'
 import { createRejectionError, findLocalRefusal } from './refusals.ts'
+import { RetryBackoff } from './retry-backoff.ts'
 import {
   emitAcquireFailed,
   type ReportedCall,
@@ -52,17 +49,11 @@ import {
 } from './wait-reporter.ts'
 import type { WaiterState } from './waiter-state.ts'
 
-/** In a shorter queue, the timeouts are far enough apart to need no jitter. */
-const CROWDED_QUEUE_LENGTH = 8
-/** Many multi-locks can compete for a name with a short queue, while they wait for earlier names. */
-const CROWDED_MULTI_LOCK_QUEUE_LENGTH = 2
-/** One slow reply may be due to a pause, a failover or a new connection. */
-const SLOW_REPLIES_OF_OVERLOAD = 2
-
 /** A caller's place in the server's queue. */
 type Position = Pick<WaitingResult, 'fencingToken' | 'ahead' | 'predecessor'>
 
 const NOT_QUEUED: Position = { fencingToken: 0, ahead: 0 }
+const NEW: WaiterState = { type: 'new' }
 const DONE: WaiterState = { type: 'done' }
 
 export interface WaiterDeps extends AttemptDeps, ReporterDeps {
@@ -71,7 +62,6 @@ export interface WaiterDeps extends AttemptDeps, ReporterDeps {
   readonly lockDelay: LockDelay
   readonly shutdown: Shutdown
   readonly leaseDeps: LeaseDeps
-  readonly metadataEncoder: MetadataEncoder
 }
 
 /** Queues a request, and waits until the lock is granted. See `Locks.acquire` for the errors. */
@@ -94,6 +84,7 @@ class Waiter implements AttemptOwner, QueueMember, WaitingCall, ReportedCall, Cl
   readonly context: AsyncContext = captureContext()
   readonly startedAt: TimeoutInstant
   readonly callDeadline: CallDeadline
+  readonly backoff: RetryBackoff
   readonly outcome: Promise<LeaseHandle>
 
   readonly #deps: WaiterDeps
@@ -104,21 +95,14 @@ class Waiter implements AttemptOwner, QueueMember, WaitingCall, ReportedCall, Cl
   readonly #allowExit: () => void
   readonly #unregister: () => void
   readonly #removeAbortListener: (() => void) | undefined
-  #state: WaiterState = { type: 'local' }
+  #state: WaiterState = NEW
   #timer: TimerHandle | undefined
   #queue: LocalQueue | undefined
-  #admittedAt: TimeoutInstant | undefined
+  #firstSentAt: TimeoutInstant | undefined
   /** The place of its last request that the server has queued. */
   #position = NOT_QUEUED
-  /** The length of the queue that the caller joined, in this client or on the server. */
   #joinedBehind = 0
   #waited = false
-  #isSkipped = false
-  #isUnsent = true
-  /** The number of attempts in a row that have ended without a reply. */
-  #retryCount = 0
-  /** The number of replies in a row that took longer than the caller's lease is valid. */
-  #slowReplyCount = 0
   /** How often a request or a grant of this caller has expired. */
   #lostPlaceCount = 0
   #reporter: WaitReporter | undefined
@@ -131,6 +115,7 @@ class Waiter implements AttemptOwner, QueueMember, WaitingCall, ReportedCall, Cl
     this.startedAt = deps.timing.timeouts.now()
     this.callDeadline = options.callDeadline ?? new CallDeadline(this.startedAt, options, deps)
     this.#overtimeMs = this.callDeadline.overtimeMs
+    this.backoff = new RetryBackoff(deps, options)
     this.#settle = Promise.withResolvers()
     this.outcome = this.#settle.promise
     this.#removeAbortListener = options.signal && onAbort(options.signal, () => this.#check())
@@ -146,21 +131,31 @@ class Waiter implements AttemptOwner, QueueMember, WaitingCall, ReportedCall, Cl
   /** Changes the state, and sets the timer for the new one. */
   #moveTo(state: WaiterState, now: TimeoutInstant): void {
     this.#state = state
-    this.#timer?.cancel()
-    if (state.type === 'done') return
-    this.#setTimer(earliest(findGiveUp(this.#deps, this, now).at, this.#wakeAt))
+    if (state.type === 'done') this.#timer?.cancel()
+    else this.#setTimer(earliest(findGiveUp(this.#deps, this, now).at, this.#wakeAt))
   }
 
-  /** Makes the next attempt, unless the caller has to wait for the lock delay or a waiter slot. */
+  /** Makes the next attempt, unless the caller has to wait for something else first. */
   #proceed(now: TimeoutInstant): void {
     const delay = this.#keepsPlaceInDelay ? undefined : this.#delay
-    if (delay) return this.#pause({ type: 'delayed' }, delay.ended)
-    if (this.#isUnsent && !this.#queue && !this.#enterLocalQueue(now)) return
+    if (delay) return this.#waitForDelay(delay.ended)
+    const isNew = !this.#queue && this.#firstSentAt === undefined
+    const refusal = isNew ? this.#enterLocalQueue() : undefined
+    if (refusal) return this.fail(refusal)
 
-    this.#isUnsent = false
+    const queue = this.#queue
+    if (queue && !queue.admitted.hasTurn(this)) return this.#waitLocally(queue, now)
+    if (queue && now < queue.graceEndsAt)
+      return this.#moveTo(
+        { type: 'backing-off', after: 'lost-place', until: queue.graceEndsAt },
+        now,
+      )
+
+    this.#firstSentAt ??= now
     this.#outage.recordAttempt(now)
     const attempt = new Attempt(this.#deps, this, {
-      metadata: this.#encodeMetadata(now),
+      waitedMs: Math.round(msBetween(this.callDeadline.startedAt, now)),
+      isAtWaiterLimit: queue?.isAtLimit === true,
       lostPlaceCount: this.#lostPlaceCount,
       withinMs: Math.min(this.#deps.limits.requestTimeoutMs, msBetween(now, this.replyDueAt)),
     })
@@ -168,72 +163,65 @@ class Waiter implements AttemptOwner, QueueMember, WaitingCall, ReportedCall, Cl
     if (attempt.call.isQueued) this.#report.watchSlowAcquire()
   }
 
-  /** Waits in a state without a request, until its time is over or `isReady` resolves. */
-  #pause(state: WaiterState, isReady?: Promise<unknown>): void {
-    this.#moveTo(state, this.#now)
-    if (isReady) this.#resumeAfter(isReady)
-    this.#check()
-  }
-
-  #resumeAfter(isReady: Promise<unknown>): void {
-    const state = this.#state
-    void isReady.then(() => this.#state === state && this.#resume())
-  }
-
-  #resume(): void {
-    if (!this.#check()) return
-    this.#proceed(this.#now)
-  }
-
-  /** Returns whether the caller may send its request at once. A try takes no waiter slot. */
-  #enterLocalQueue(now: TimeoutInstant): boolean {
+  /** Returns the caller's error if its client refuses it. A try takes no place in the queue. */
+  #enterLocalQueue(): HoldfastError | undefined {
     const { queueName, waitMs, capacity } = this.options
     const { localQueues } = this.#deps
     const queue = waitMs > 0 ? localQueues.getOrCreate(queueName) : localQueues.get(queueName)
-    if (!queue) return true
-    const refusal = findLocalRefusal(this.#deps, this.options, queue)
-    if (refusal) this.fail(refusal)
-    if (refusal || waitMs === 0) return !refusal
-
+    const refusal = queue && findLocalRefusal(this.#deps, this.options, queue)
+    if (!queue || refusal || waitMs === 0) return refusal
     this.#queue = queue
     this.#joinedBehind = queue.size
     // During an outage, what the server has told the other callers may be long out of date.
     if (queue.isBusy && !queue.outage.current) this.callDeadline.recordContention()
-    const admission = queue.add(this, capacity)
-    if (!admission) {
-      this.#admittedAt = this.startedAt
-      return true
-    }
-    const state: WaiterState = { type: 'local' }
-    this.#moveTo(state, now)
-    void admission.then(() => this.#state === state && this.#handleAdmission(queue))
-    if (queue.isWaitingLocally(this)) this.#recordQueued(undefined)
-    return false
+    queue.add(this, capacity)
+    return undefined
   }
 
-  #handleAdmission(queue: LocalQueue): void {
-    const now = this.#now
-    this.#admittedAt = now
-    // The caller's time without a reply started when it called, not when it was admitted. And a
-    // caller that is admitted just before its `wait` ends has no time to notice an outage itself.
-    const isInherited = queue.outage.repliedAt < this.startedAt || this.options.hasExplicitTimeout
-    this.#outage.inherit(isInherited ? queue.outage.getForCaller(this.startedAt) : undefined)
-    // Local waiters observe the grace period after a data loss too. That includes those that called
-    // after it, which would otherwise overtake the rest.
-    const until = addMs(queue.dataLossAt, DATA_LOSS_GRACE_MS)
-    if (until > now) return this.#pause({ type: 'backing-off', after: 'lost-place', until })
-    this.#resume()
+  #waitLocally(queue: LocalQueue, now: TimeoutInstant): void {
+    this.#outage.inherit(undefined)
+    this.#moveTo({ type: 'local' }, now)
+    if (queue.isWaitingForSlot(this)) this.#recordQueued(undefined)
+    else this.#report.watchSlowAcquire()
+  }
+
+  #waitForDelay(isOver: Promise<unknown>): void {
+    this.#moveTo({ type: 'delayed' }, this.#now)
+    this.#resumeAfter(isOver)
+  }
+
+  #resumeAfter(isReady: Promise<unknown>): void {
+    const state = this.#state
+    void isReady.then(() => this.#state === state && this.resume())
+  }
+
+  resume(): void {
+    if (!this.#check()) return
+    const shared = this.#queue?.outage
+    // The caller's time without a reply started when it called, not when its turn came. And a
+    // caller whose turn comes just before its `wait` ends has no time to notice an outage itself.
+    const isUnanswered = shared && shared.repliedAt < this.startedAt
+    if (this.isWaitingLocally && (isUnanswered || this.options.hasExplicitTimeout))
+      this.#outage.inherit(shared?.getForCaller(this.startedAt))
+    // The later callers then follow in the same batch.
+    this.#queue?.admitted.resumeInOrder()
+    this.#proceed(this.#now)
+  }
+
+  leavePlace(): void {
+    const attempt = this.#attempt
+    if (!attempt || !this.#queue) return
+    attempt.cancel()
+    this.#waitLocally(this.#queue, this.#now)
   }
 
   handleReply(attempt: Attempt, result: AcquireResult, sentAt: LeaseInstant): void {
     if (this.options.isDetached && attempt.call.wasInterrupted) return this.#replaceResent(attempt)
     const wasInOutage = this.#outage.current !== undefined
     const receivedAt = this.#deps.timing.clock.now()
-    const { ttlMs, marginMs } = this.options
-    const isSlow = msBetween(sentAt, receivedAt) >= getValidityMs(ttlMs, marginMs)
-    this.#slowReplyCount = isSlow ? this.#slowReplyCount + 1 : 0
-    this.#retryCount = 0
+    this.backoff.recordReply(msBetween(sentAt, receivedAt))
     this.#outage.recordReply(this.#now, this.#queue?.outage)
+    this.#queue?.admitted.resumeInOrder()
 
     if (result.status === 'not-found')
       return this.#handleNotFound(attempt, result, wasInOutage || receivedAt < attempt.queuedUntil)
@@ -249,7 +237,8 @@ class Waiter implements AttemptOwner, QueueMember, WaitingCall, ReportedCall, Cl
     const { fencingToken, ahead } = result
     const previousToken = this.fencingToken
     attempt.stayQueued(result, sentAt)
-    if (fencingToken === previousToken) return this.#lowerPosition(ahead)
+    if (this.#state.type === 'queued' && fencingToken === previousToken)
+      return this.#lowerPosition(ahead)
 
     const now = this.#now
     this.#position = result
@@ -272,7 +261,7 @@ class Waiter implements AttemptOwner, QueueMember, WaitingCall, ReportedCall, Cl
   ): void {
     if (result.status === 'rejected' || !this.#keepsPlaceInDelay) {
       const isWithdrawn = this.#deps.dispatcher.waitWhileProgressing(attempt.withdraw())
-      return this.#pause({ type: 'delayed' }, Promise.all([isWithdrawn, this.#delay?.ended]))
+      return this.#waitForDelay(Promise.all([isWithdrawn, this.#delay?.ended]))
     }
     if (result.status === 'waiting') return this.#handleQueued(attempt, result, sentAt)
     this.#handleQueued(attempt, toFirstPlace(result, attempt.intervalMs), sentAt)
@@ -285,6 +274,10 @@ class Waiter implements AttemptOwner, QueueMember, WaitingCall, ReportedCall, Cl
     now: LeaseInstant,
   ): void {
     const { options } = this
+    if (this.#queue?.admitted.hasOvertaken(this, result.fencingToken, options.capacity)) {
+      attempt.cancel()
+      return this.#rejoin()
+    }
     const grant = attempt.takeGrant(result, sentAt, now)
     if (!grant) {
       this.#handleQueued(attempt, toFirstPlace(result, 0), sentAt)
@@ -293,7 +286,7 @@ class Waiter implements AttemptOwner, QueueMember, WaitingCall, ReportedCall, Cl
     const lease = new LeaseHandle(this.#deps.leaseDeps, options, grant, this)
     if (lease.heldLock.deadline <= now) {
       attempt.cancel()
-      return this.#handleLostPlace()
+      return this.#handleExpiry()
     }
     // From here on, the caller's signal has no effect.
     this.#moveTo(DONE, NEVER)
@@ -303,7 +296,7 @@ class Waiter implements AttemptOwner, QueueMember, WaitingCall, ReportedCall, Cl
     if (lease.loss) {
       // A listener has closed the client, or has blocked the process for the whole lease.
       void lease.release()
-      return this.#handleLostPlace()
+      return this.#handleExpiry()
     }
     this.#queue?.recordGrant(this)
     this.#finish()
@@ -319,20 +312,27 @@ class Waiter implements AttemptOwner, QueueMember, WaitingCall, ReportedCall, Cl
       void endRetention(this.#deps.dispatcher, { name: attempt.ref.name, fencingToken })
       return this.#finishWithError(new ForceReleasedError(this.options.name))
     }
-    this.#handleLostPlace({ isDataLoss: isEarly && !result.passedOver })
+    if (result.passedOver || !isEarly) return this.#handleExpiry()
+    this.#queue?.recordDataLoss(this.#now)
+    this.#rejoin()
   }
 
-  /** The request was passed over, or it or its grant has expired, or the server has lost its data. */
-  #handleLostPlace({ isDataLoss = false } = {}): void {
+  /** The request was passed over, or it or its grant has expired, as after a pause. */
+  #handleExpiry(): void {
+    this.#lostPlaceCount += 1
+    this.#rejoin()
+  }
+
+  /** Joins the server's queue again, with a new request. */
+  #rejoin(): void {
+    const { backoff } = this
     const now = this.#now
+    const delayMs = backoff.hasSlowReplies ? backoff.getOverloadDelayMs(this.remainingMs) : 0
     this.#waited = true
-    if (!isDataLoss) this.#lostPlaceCount += 1
-    else if (this.#queue) this.#queue.dataLossAt = now
-    // After a data loss, the previous holder needs time to stop.
-    const graceMs = isDataLoss ? DATA_LOSS_GRACE_MS : 0
-    const until = addMs(now, graceMs + (this.hasSlowReplies ? this.getOverloadBackoffMs() : 0))
-    const isReady = until > now ? undefined : Promise.resolve()
-    this.#pause({ type: 'backing-off', after: 'lost-place', until }, isReady)
+    this.#moveTo({ type: 'backing-off', after: 'lost-place', until: addMs(now, delayMs) }, now)
+    if (!this.#check()) return
+    this.#queue?.admitted.recordRejoin(this, now)
+    if (delayMs <= 0) this.#resumeAfter(Promise.resolve())
   }
 
   /** The outcome of the `acquire` is unknown. The next attempt has a new owner token. */
@@ -350,7 +350,7 @@ class Waiter implements AttemptOwner, QueueMember, WaitingCall, ReportedCall, Cl
    * its token is untrusted. If the next attempt is interrupted too, that counts as an outage.
    */
   #replaceResent(attempt: Attempt): void {
-    if (this.isRetrying) {
+    if (this.backoff.isRetrying) {
       const error = new BackendError('UNAVAILABLE', 'the connection keeps closing')
       return this.handleNoReply(attempt, error)
     }
@@ -363,24 +363,23 @@ class Waiter implements AttemptOwner, QueueMember, WaitingCall, ReportedCall, Cl
    * caller thus has only one command pending, however long an outage lasts.
    */
   #backOff(isWithdrawn: Promise<void>, outage?: Outage): void {
-    const { dispatcher, timing } = this.#deps
+    const { dispatcher } = this.#deps
     const { queueName: name, ttlMs } = this.options
     const cause = this.#outage.current?.cause
     // A server whose memory is full confirms the withdrawal at once, and rejects the next attempt.
-    const delayMs = withJitter(getBackoffMs(this.#retryCount++), timing.runtime.random())
+    const delayMs = this.backoff.recordNoReply()
     const isReady = Promise.all([isWithdrawn, dispatcher.recovery.sleep({ name, cause, delayMs })])
     const until = addMs(this.#now, delayMs + ttlMs)
     this.#moveTo({ type: 'backing-off', after: 'no-reply', until }, this.#now)
     this.#resumeAfter(isReady)
     if (outage) this.#report.recordOutage(outage)
-    if (this.#check()) this.#report.recordRetry(delayMs, cause)
+    if (!this.#check()) return
+    this.#queue?.admitted.recordRejoin(this, this.#now)
+    this.#report.recordRetry(delayMs, cause)
   }
 
   handlePollFailure(error: unknown): void {
     this.#report.recordOutage(this.#recordFailure(error, DISTANT_PAST))
-  }
-
-  handleOverdue(): void {
     this.#check()
   }
 
@@ -394,23 +393,16 @@ class Waiter implements AttemptOwner, QueueMember, WaitingCall, ReportedCall, Cl
   }
 
   #finishWithError(error: unknown): void {
-    this.#leaveLocalQueue()
+    // Only a timeout or an abort behind many other callers can be a sign of overload.
+    if (this.#joinedBehind >= CROWDED_QUEUE_LENGTH && this.isContended) {
+      const isAborted = this.options.signal?.aborted === true
+      if (isAborted || this.remainingMs <= 0) this.#queue?.recordGiveUp(this, isAborted)
+    }
     this.#moveTo(DONE, NEVER)
     this.#finish()
     this.#settle.reject(error)
     if (!this.caller.isTentative)
       emitAcquireFailed(this.options, this.waitedMs, error, this.context)
-  }
-
-  #leaveLocalQueue(): void {
-    if (!this.#queue) return
-    // Only a timeout or an abort behind many other callers can be a sign of overload.
-    if (this.#joinedBehind >= CROWDED_QUEUE_LENGTH && this.isContended) {
-      const isAborted = this.options.signal?.aborted === true
-      if (isAborted || this.#now >= this.timeoutAt) this.#queue.recordGiveUp(this, isAborted)
-    }
-    this.#queue = undefined
-    this.#deps.localQueues.remove(this.options.queueName, this)
   }
 
   #finish(): void {
@@ -419,7 +411,6 @@ class Waiter implements AttemptOwner, QueueMember, WaitingCall, ReportedCall, Cl
     this.#allowExit()
     this.#unregister()
     if (this.#queue) this.#deps.localQueues.remove(this.options.queueName, this)
-    this.#queue = undefined
   }
 
   // The timer
@@ -446,9 +437,10 @@ class Waiter implements AttemptOwner, QueueMember, WaitingCall, ReportedCall, Cl
     if (state.type === 'sending' && dispatcher.isProgressing(state.attempt.call))
       this.#outage.recordProgress(dispatcher.getProgressAt(state.attempt.call))
     if (!this.#check() || this.#now < this.#wakeAt) return
-    if (state.type === 'backing-off') return this.#proceed(this.#now)
+    if (state.type === 'backing-off') return this.resume()
     // Under overload, the look-ups of the skipped callers of many clients would saturate the server.
-    if (this.#now < this.callDeadline.waitEndsAt && !this.#isSkipped) this.lookUpHolders()
+    if (this.#now < this.callDeadline.waitEndsAt && !this.#queue?.isSkipped(this))
+      this.lookUpHolders()
   }
 
   /** Gives up if that is due, or else sets the timer. Returns whether the caller keeps waiting. */
@@ -493,16 +485,6 @@ class Waiter implements AttemptOwner, QueueMember, WaitingCall, ReportedCall, Cl
     if (ahead < this.#position.ahead) this.#position = { ...this.#position, ahead }
   }
 
-  setSkipped(isSkipped: boolean): void {
-    this.#isSkipped = isSkipped
-    this.#setTimer(
-      earliest(
-        findGiveUp(this.#deps, this, this.#now).at,
-        this.#wakeAt > this.#now ? this.#wakeAt : NEVER,
-      ),
-    )
-  }
-
   /** Reads the holders. That tells a crowded queue from a short one, and names the holder. */
   lookUpHolders(): void {
     // Without the look-up, the timeout has no jitter, and its error does not name the holder.
@@ -510,23 +492,6 @@ class Waiter implements AttemptOwner, QueueMember, WaitingCall, ReportedCall, Cl
       (snapshot) => this.#lowerPosition(countAhead(this.#position, snapshot)),
       () => {},
     )
-  }
-
-  /** A request that is not sent right away records how long its caller has already waited. */
-  #encodeMetadata(now: TimeoutInstant): string {
-    const { options, caller } = this
-    const { metadataEncoder } = this.#deps
-    const traceparent = options.trace?.traceparent
-    const waitedMs = Math.round(msBetween(this.callDeadline.startedAt, now))
-    const isAtWaiterLimit = this.#queue?.isAtLimit === true
-    if (waitedMs === 0 && !isAtWaiterLimit && !traceparent)
-      return metadataEncoder.encode(options, caller.metadata)
-    return metadataEncoder.encode(options, {
-      ...caller.metadata,
-      traceparent,
-      ...(waitedMs > 0 && { waitedMs }),
-      ...(isAtWaiterLimit && { isAtWaiterLimit }),
-    })
   }
 
   // Facts
@@ -539,8 +504,12 @@ class Waiter implements AttemptOwner, QueueMember, WaitingCall, ReportedCall, Cl
     return this.#queue
   }
 
-  get admittedAt(): TimeoutInstant | undefined {
-    return this.#admittedAt
+  get firstSentAt(): TimeoutInstant | undefined {
+    return this.#firstSentAt
+  }
+
+  get joinedBehind(): number {
+    return this.#joinedBehind
   }
 
   /** Whether another holder may have come first. */
@@ -560,16 +529,24 @@ class Waiter implements AttemptOwner, QueueMember, WaitingCall, ReportedCall, Cl
     return this.options.mode === 'shared'
   }
 
-  get isUnsent(): boolean {
-    return this.#isUnsent
+  /** Behind a caller whose grants expire in flight, later ones could wait forever. */
+  get isOrdered(): boolean {
+    return !this.caller.isUnordered && !this.backoff.hasSlowReplies
   }
 
-  get isSkipped(): boolean {
-    return this.#isSkipped
+  get isWaitingLocally(): boolean {
+    return this.#state.type === 'local'
   }
 
-  get isRetrying(): boolean {
-    return this.#retryCount > 0
+  hasPlaceSince(time: TimeoutInstant): boolean {
+    return this.#attempt !== undefined && !this.#outage.current && this.#outage.progressAt >= time
+  }
+
+  mayBeBehind(fencingToken: number): boolean {
+    const state = this.#state
+    if (state.type === 'sending') return state.attempt.call.wasInterrupted
+    // On etcd, concurrent readers can swap places, and then hold the lock together.
+    return state.type !== 'queued' || (this.fencingToken > fencingToken && !this.isReader)
   }
 
   get parentLock(): ParentLock | undefined {
@@ -601,60 +578,18 @@ class Waiter implements AttemptOwner, QueueMember, WaitingCall, ReportedCall, Cl
     return addMs(since, waitMs === 0 ? 0 : this.#deps.limits.requestTimeoutMs)
   }
 
-  get outage(): Outage | undefined {
-    if (this.#state.type !== 'local') return this.#outage.current
-    const { dispatcher, limits } = this.#deps
-    const isSilent =
-      !this.options.hasExplicitTimeout &&
-      this.#admittedAt === undefined &&
-      msBetween(dispatcher.progressAt, this.#now) >= limits.requestTimeoutMs
-    const silentSince = isSilent ? dispatcher.progressAt : undefined
-    return this.#queue?.outage.getForCaller(this.startedAt, silentSince)
+  get remainingMs(): number {
+    return msBetween(this.#now, this.timeoutAt)
   }
 
-  get nameRepliedAt(): TimeoutInstant {
-    return this.#queue?.outage.repliedAt ?? DISTANT_PAST
+  get outage(): Outage | undefined {
+    return this.#outage.current
   }
 
   get isContended(): boolean {
     if (this.callDeadline.isContended) return true
     const isAnswered = this.fencingToken !== 0
     return !isAnswered && (this.#queue?.contendedAt ?? DISTANT_PAST) >= this.startedAt
-  }
-
-  get isCrowded(): boolean {
-    const crowd = this.options.callDeadline ? CROWDED_MULTI_LOCK_QUEUE_LENGTH : CROWDED_QUEUE_LENGTH
-    // The position includes the holders, of which a semaphore may have thousands.
-    return Math.min(this.#joinedBehind, this.waiterCount) >= crowd
-  }
-
-  get waiterCount(): number {
-    return Math.max(this.lastLookup.snapshot?.omittedWaiters ?? 0, this.#queue?.size ?? 0)
-  }
-
-  get lastLookup(): HolderLookup {
-    const { waitEndsAt } = this.callDeadline
-    return this.#queue?.lookups.getAtTimeout(this.options.waitMs, waitEndsAt) ?? NO_LOOKUP
-  }
-
-  get isDelayConfirmed(): boolean {
-    return this.#delay?.isConfirmed === true
-  }
-
-  get hasSlowReplies(): boolean {
-    return this.#slowReplyCount >= SLOW_REPLIES_OF_OVERLOAD
-  }
-
-  /**
-   * Returns the delay before the next command while {@link hasSlowReplies}. The pacer limits only
-   * one client, but many can overload a server with one command each.
-   */
-  getOverloadBackoffMs(): number {
-    const { timing, limits } = this.#deps
-    const doubledMs = this.options.ttlMs * 2 ** (this.#slowReplyCount - 1)
-    const remainingMs = msBetween(this.#now, this.timeoutAt)
-    const maxMs = getMaxOverloadBackoffMs(limits.requestTimeoutMs, remainingMs)
-    return withJitter(Math.min(doubledMs, maxMs), timing.runtime.random())
   }
 
   get #attempt(): Attempt | undefined {

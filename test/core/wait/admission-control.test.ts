@@ -16,7 +16,8 @@ const CALLS_PER_WAIT = 20
 function createFloodedClient(givesUpBy: 'wait' | 'signal', waitMs = 10_000) {
   const { time, runtime, replicas, commands, timeout } = createReplicas(2, { waiterTtlMs: 2000 })
   const [locks, peer] = [replicas[0]!, replicas[1]!]
-  const holdMs = waitMs / CALLS_PER_WAIT
+  const gapMs = waitMs / CALLS_PER_WAIT / 4
+  let holdMs = waitMs / CALLS_PER_WAIT
   const sleep = (ms: number) => new Promise<void>((resolve) => void runtime.after(ms, resolve))
   /** The numbers of the served calls. */
   const served: number[] = []
@@ -34,7 +35,7 @@ function createFloodedClient(givesUpBy: 'wait' | 'signal', waitMs = 10_000) {
       calls.push(
         call(givesUpBy === 'wait' ? { wait: waitMs } : { signal: signal ?? timeout(waitMs) }),
       )
-      await time.advance(holdMs / 4)
+      await time.advance(gapMs)
     }
     return calls
   }
@@ -55,6 +56,7 @@ function createFloodedClient(givesUpBy: 'wait' | 'signal', waitMs = 10_000) {
     isInOrder,
     timeout,
     sleep,
+    setHoldMs: (ms: number) => void (holdMs = ms),
   }
 }
 
@@ -155,29 +157,65 @@ test('signals keep their order again after the overload, even if the queue never
   expect(served.slice(-2)).toEqual(calls.map(({ number }) => number))
 })
 
-describe('if only skipped callers are left', () => {
-  /** The other callers leave at once, and the lock becomes free. */
-  async function leaveSkippedCaller(waitMs: number) {
-    const client = createFloodedClient('signal', waitMs)
-    await client.flood(4)
-    const skipped = client.call({ signal: new AbortController().signal })
+test.each([10_000, 20_000])(
+  'a skipped caller is served as soon as the others have left, with a patience of %i ms',
+  async (waitMs) => {
+    const { time, locks, call, flood, served } = createFloodedClient('signal', waitMs)
+    await flood(4)
+    const skipped = call({ signal: new AbortController().signal })
     const others = new AbortController()
-    await client.flood(0.5, others.signal)
+    await flood(0.5, others.signal)
+    expect(served).not.toContain(skipped.number)
     others.abort()
-    await client.time.advance(0.7 * waitMs)
-    expect([skipped.settled, await client.countQueued()]).toEqual([false, 0])
-    return { ...client, skipped }
-  }
-
-  test('a try gets the lock', async () => {
-    const { time, locks } = await leaveSkippedCaller(10_000)
-    expect(await time.runUntilSettled(locks.tryAcquire('a'))).toBeDefined()
-  })
-
-  test('they do not take the silence of their client for an outage', async () => {
-    const { time, skipped } = await leaveSkippedCaller(20_000)
-    await time.advance(10_000)
+    await time.advance(0.7 * waitMs)
     expect(skipped).toEqual({ settled: true, number: skipped.number })
+    expect(await time.runUntilSettled(locks.tryAcquire('a'))).toBeDefined()
+  },
+)
+
+describe.each(['wait', 'signal'] as const)('when an overload by %s ends', (givesUpBy) => {
+  test.each([
+    ['stop', 0],
+    ['go on', 40],
+  ])('and the calls %s, the skipped ones are served, the oldest first', async (_, laterCount) => {
+    const { time, call, flood, served, setHoldMs, waitMs, timeout } = createFloodedClient(givesUpBy)
+    const calls = await flood(5)
+    const newestServed = Math.max(...served)
+    setHoldMs(1)
+    await time.advance(waitMs / 10)
+    for (let index = 0; index < laterCount; index += 1) {
+      call(givesUpBy === 'wait' ? { wait: waitMs } : { signal: timeout(waitMs) })
+      await time.advance(waitMs / 80)
+    }
+    await time.advance(waitMs / 10)
+    // These calls had over a tenth of their time left when the holds became short.
+    const hadTime = calls.slice(-0.9 * 4 * CALLS_PER_WAIT)
+    expect(hadTime.filter(({ settled, error }) => !settled || error)).toEqual([])
+    const cameBack = served.filter((number, index) => number < Math.max(...served.slice(0, index)))
+    expect(cameBack.length).toBeGreaterThan(20)
+    expect(cameBack.at(-1)).toBeGreaterThan(newestServed)
+    expect(cameBack).toEqual(cameBack.toSorted((a, b) => a - b))
+  })
+})
+
+describe.each(['wait', 'signal'] as const)('with fewer than 32 waiters, by %s', (givesUpBy) => {
+  test.each([
+    ['a mutex', 1],
+    ['a semaphore with 40 holders', 40],
+  ])('%s serves three replicas in strict call order', async (_, limit) => {
+    const { time, runtime, replicas, timeout } = createReplicas(3)
+    const [gapMs, waitMs] = [200, 5000]
+    const work = () => new Promise<void>((done) => void runtime.after(1.5 * gapMs * limit, done))
+    const served: number[] = []
+    const calls = []
+    for (let index = 0; index < 600; index += 1) {
+      const lock = replicas[Math.floor(3 * runtime.random())]!.semaphore('a', limit)
+      const options = givesUpBy === 'wait' ? { wait: waitMs } : { signal: timeout(waitMs) }
+      calls.push(trackOutcome(lock.run(options, () => (served.push(index), work()))))
+      await time.advance(gapMs)
+    }
+    expect(calls.filter(({ error }) => error).length).toBeGreaterThan(100)
+    expect(served).toEqual(served.toSorted((a, b) => a - b))
   })
 })
 
@@ -258,6 +296,8 @@ test.each(['abort one by one', 'queue again'])(
 )
 
 describe('the estimates', () => {
+  const ABORT = { isAborted: true, queueLength: 32 }
+
   /** A caller with a signal, which has waited this long in total, and this long in its slot. */
   function createDeparture(nowMs: number, waitedMs: number, slotMs: number) {
     const limits = { waitMs: Infinity, isTry: false, signal: new AbortController().signal }
@@ -266,7 +306,7 @@ describe('the estimates', () => {
         limits: { requestTimeoutMs: 5000 },
         lockDelay: { wasUnconfirmedSince: () => false },
       }),
-      admittedAt: toInstant<'timeout'>(nowMs - slotMs),
+      firstSentAt: toInstant<'timeout'>(nowMs - slotMs),
       isReader: false,
       lookUpHolders: async () => {},
     }
@@ -278,7 +318,7 @@ describe('the estimates', () => {
     const control = new AdmissionControl()
     for (const nowMs of [2000, 3000, 4000]) {
       control.recordGrant(createDeparture(nowMs, nowMs === 2000 ? 0 : 1990, slotMs))
-      control.recordGiveUp(createDeparture(nowMs, 2000, slotMs), true)
+      control.recordGiveUp(createDeparture(nowMs, 2000, slotMs), ABORT)
     }
     const hasEnoughTime = (waitedMs: number) => {
       const { caller, now } = createDeparture(4000, waitedMs, 0)
@@ -291,13 +331,13 @@ describe('the estimates', () => {
     const { control, hasEnoughTime } = createActiveControl(100)
     expect(hasEnoughTime(1000)).toBe(true)
     for (let count = 0; count < 12; count += 1)
-      control.recordGiveUp(createDeparture(4000, 2000, 100), true)
+      control.recordGiveUp(createDeparture(4000, 2000, 100), ABORT)
     expect(hasEnoughTime(1000)).toBe(false)
   })
 
   test('one early abort does not make the other signals look long', () => {
     const { control, hasEnoughTime } = createActiveControl(500)
-    control.recordGiveUp(createDeparture(4000, 50, 50), true)
+    control.recordGiveUp(createDeparture(4000, 50, 50), ABORT)
     expect([hasEnoughTime(1000), hasEnoughTime(1900), hasEnoughTime(2600)]).toEqual([
       true,
       false,

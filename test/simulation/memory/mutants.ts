@@ -106,8 +106,8 @@ export const memoryMutants: readonly Mutant[] = [
     patches: [
       {
         file: 'core/wait/waiter.ts',
-        find: 'attempt?.cancel()',
-        replace: 'attempt?.discard()',
+        find: 'this.#attempt?.cancel()',
+        replace: 'this.#attempt?.discard()',
       },
     ],
     maxSeeds: 400,

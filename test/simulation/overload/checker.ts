@@ -3,8 +3,10 @@
  * because a client must not skip a caller of a lock that is not overloaded.
  *
  * - `early-timeout`: no call fails with `LOCK_BUSY` before its `wait` has ended, whatever the faults.
- * - `admission`: without a fault, a caller is skipped only after others have given up, and never for
- *   one with less time left. Neither a skipped caller nor one without a `wait` gets `UNAVAILABLE`.
+ * - `admission`: without a fault, a caller is skipped only after others have given up in a long
+ *   queue, and never for one with less time left. Neither a skipped caller nor one without a `wait`
+ *   gets `UNAVAILABLE`.
+ * - `idle-lock`: without a fault, no call gives up after it has waited beside a free lock.
  *
  * `call-order` checks the order of the served calls, and `liveness` that every call ends.
  */
@@ -18,12 +20,16 @@ import {
   type Invoked,
   type Violation,
 } from '../../harness/history/history.ts'
-import { DRIFT } from '../plan.ts'
+import { DRIFT, type Plan } from '../plan.ts'
 
 /** The code with which a worker records the abort of its signal. */
 const ABORTED = 'Error'
 /** The fewest calls that have given up if callers "keep timing out". */
 const MIN_GIVE_UPS = 2
+/** A shorter queue is strictly FIFO. */
+const LONG_QUEUE_LENGTH = 32
+/** A caller joins a queue within this many round trips, even on etcd or after write conflicts. */
+const JOIN_ROUND_TRIPS = 8
 const ROUNDING_MS = 1
 
 /** A call that failed without reaching the server, although a later call of its client had. */
@@ -32,8 +38,6 @@ interface Skip {
   /** The first of those later calls, and when it reached the server. */
   readonly admitted: Hold
   readonly at: number
-  /** The blocking calls of this client for this lock. */
-  readonly calls: readonly Hold[]
 }
 
 export function checkEarlyTimeouts({ holds }: History, cases: CaseCounter): Violation[] {
@@ -54,13 +58,14 @@ export function checkAdmission(
   cases: CaseCounter,
 ): Violation[] {
   const violations: Violation[] = []
+  const getOverloadedAt = findOverloads(history)
   const report = (text: string, ...involved: readonly Hold[]): void =>
     void violations.push({ checker: 'admission', text, events: evidence(...involved) })
-  for (const { skipped, admitted, at, calls } of findSkips(holds, history)) {
+  for (const { skipped, admitted, at } of findSkips(holds, history)) {
     cases.count('admission')
     const prefix = `${skipped.id} was skipped for ${admitted.id}`
-    if (listGiveUps(calls, at).length < MIN_GIVE_UPS)
-      report(`${prefix} before timeouts had persisted`, skipped, admitted)
+    if (at < getOverloadedAt(skipped))
+      report(`${prefix} before timeouts had persisted in a long queue`, skipped, admitted)
     // A client cannot know when a signal will abort.
     if (!skipped.invoked!.hasSignal && hasMoreTime(skipped, admitted, at))
       report(`${prefix}, which had less time left`, skipped, admitted)
@@ -87,31 +92,75 @@ function findSkips(holds: readonly Hold[], { events }: History): Skip[] {
       // The requests of a multi-lock have no label.
       if (!failed || entries.has(skipped.id) || isMultiLock(invoked!)) return []
       const admitted = calls.slice(index + 1).find((later) => getEnqueuedAt(later) < failed.at)
-      return admitted ? { skipped, admitted, at: getEnqueuedAt(admitted), calls } : []
+      return admitted ? { skipped, admitted, at: getEnqueuedAt(admitted) } : []
     }),
   )
 }
 
-/**
- * Whether a call may be served after a later one. It must have a signal, timeouts must have
- * persisted, and it must have waited in its client for longer than a call whose signal has aborted.
- *
- * @param skippedAt - When the later call reached the server.
- * @param enqueuedAt - When this call did.
- */
-export function mayQueueAgain(
-  hold: Hold,
+/** @param holds - The timed calls. */
+export function checkIdleLocks(
   holds: readonly Hold[],
-  { skippedAt, enqueuedAt }: { readonly skippedAt: number; readonly enqueuedAt: number },
-): boolean {
-  const { hasSignal, at: invokedAt } = hold.invoked!
-  if (!hasSignal) return false
-  const giveUps = listGiveUps(groupCalls(holds).get(getCallerKey(hold)) ?? [], skippedAt)
-  const hasOutlastedSignal = giveUps.some(
-    ({ invoked, failed }) =>
-      failed!.code === ABORTED && failed!.at - invoked!.at < enqueuedAt - invokedAt,
-  )
-  return giveUps.length >= MIN_GIVE_UPS && hasOutlastedSignal
+  { events }: History,
+  { network, processes }: Plan,
+  cases: CaseCounter,
+): Violation[] {
+  const joinMs = JOIN_ROUND_TRIPS * 2 * (network.delayMs + network.jitterMs)
+  const freeSpans = findFreeSpans(events)
+  return holds.flatMap((hold) => {
+    const { id, invoked, failed } = hold
+    if (!invoked!.waitMs || !isGiveUp(hold) || isMultiLock(invoked!)) return []
+    const { maxInFlight } = processes.find(({ name }) => name === hold.process.split('/', 1)[0])!
+    if (cases.skips('idle-lock', { backlog: maxInFlight !== undefined })) return []
+    const free = freeSpans
+      .get(invoked!.name)
+      ?.find(
+        ({ from, until }) => Math.min(until, failed!.at) - Math.max(from, invoked!.at) > joinMs,
+      )
+    if (!free) return []
+    const text = `${id} gave up, although the lock had been free from ${free.from.toFixed(2)}`
+    return { checker: 'idle-lock', text, events: evidence(hold) }
+  })
+}
+
+/** Returns, for each name, the times in which the server had no request for it. */
+function findFreeSpans(events: History['events']): Map<string, { from: number; until: number }[]> {
+  const changes = events.filter((event) => event.kind === 'enqueued' || event.kind === 'removed')
+  const entries = [...groupBy(changes, ({ name }) => name)].map(([name, ofName]) => {
+    const tokens = new Set<number>()
+    const spans = ofName.flatMap(({ kind, fencingToken, at }, index) => {
+      if (kind === 'enqueued') tokens.add(fencingToken)
+      else tokens.delete(fencingToken)
+      return tokens.size === 0 ? { from: at, until: ofName[index + 1]?.at ?? Infinity } : []
+    })
+    return [name, spans] as const
+  })
+  return new Map(entries)
+}
+
+/**
+ * Returns a function that tells from when a call's client may skip callers of that lock: when two
+ * of them have given up, and one of those has waited at a time when the queue was long.
+ */
+export function findOverloads({ holds }: History): (hold: Hold) => number {
+  const all = [...holds.values()].filter(({ invoked }) => invoked?.waitMs)
+  const getEnd = ({ granted, failed }: Hold): number => granted?.at ?? failed?.at ?? Infinity
+  const overloadedAt = new Map<string, number>()
+  for (const calls of groupBy(all, ({ invoked }) => invoked!.name).values()) {
+    const isLongAt = (at: number): boolean =>
+      calls.filter((each) => each.invoked!.at <= at && at <= getEnd(each)).length >=
+      LONG_QUEUE_LENGTH
+    const callTimes =
+      calls.length < LONG_QUEUE_LENGTH ? [] : calls.map(({ invoked }) => invoked!.at)
+    const longTimes = callTimes.filter(isLongAt)
+    for (const [key, own] of groupBy(calls.filter(isGiveUp), getCallerKey)) {
+      const first = own
+        .toSorted((a, b) => getEnd(a) - getEnd(b))
+        .slice(MIN_GIVE_UPS - 1)
+        .find((each) => longTimes.some((at) => each.invoked!.at <= at && at <= getEnd(each)))
+      if (first) overloadedAt.set(key, getEnd(first))
+    }
+  }
+  return (hold) => overloadedAt.get(getCallerKey(hold)) ?? Infinity
 }
 
 export function isMultiLock({ requestCount }: Invoked): boolean {
@@ -119,7 +168,7 @@ export function isMultiLock({ requestCount }: Invoked): boolean {
 }
 
 /** Groups the blocking calls by client and lock. */
-function groupCalls(holds: readonly Hold[]): Map<string, Hold[]> {
+export function groupCalls(holds: readonly Hold[]): Map<string, Hold[]> {
   return groupBy(
     holds.filter(({ invoked }) => invoked!.waitMs),
     getCallerKey,
@@ -130,10 +179,8 @@ function getCallerKey({ process, invoked }: Hold): string {
   return `${process} ${invoked!.name}`
 }
 
-function listGiveUps(calls: readonly Hold[], until: number): Hold[] {
-  return calls.filter(
-    ({ failed }) => failed && failed.at <= until && ['LOCK_BUSY', ABORTED].includes(failed.code),
-  )
+function isGiveUp({ failed }: Hold): boolean {
+  return failed?.code === 'LOCK_BUSY' || failed?.code === ABORTED
 }
 
 /**

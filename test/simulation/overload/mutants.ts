@@ -3,6 +3,7 @@
 import type { Mutant } from '../mutant.ts'
 
 const ADMISSION = 'core/wait/admission-control.ts'
+const LOCAL_QUEUE = 'core/wait/local-queue.ts'
 const LOCAL_WAITERS = 'core/wait/local-waiters.ts'
 
 /** The seeds of overload.background.test.ts, which must catch each of these mutants. */
@@ -27,8 +28,8 @@ export const overloadMutants: readonly Mutant[] = [
     patches: [
       {
         file: ADMISSION,
-        find: 'getSignalOutlastsAt({ callDeadline }',
-        replace: 'getSignalOutlastsAt({ callDeadline, options }',
+        find: '#mayAbortFirst({ callDeadline }',
+        replace: '#mayAbortFirst({ callDeadline, options }',
       },
       {
         file: ADMISSION,
@@ -44,28 +45,42 @@ export const overloadMutants: readonly Mutant[] = [
     patches: [
       {
         file: ADMISSION,
-        find: 'return mayAbortFirst ?',
-        replace: 'return mayAbortFirst || (!caller.callDeadline.signal && waitEndsAt < NEVER) ?',
+        find: 'return this.#mayAbortFirst(caller, now) ?',
+        replace:
+          'return this.#mayAbortFirst(caller, now) || (!caller.callDeadline.signal && waitEndsAt < NEVER) ?',
       },
     ],
     ...FIXED_SEEDS,
   },
   {
-    name: 'skipped-signal-never-requeues',
-    description: 'a skipped caller whose signal never aborts waits forever',
-    patches: [{ file: LOCAL_WAITERS, find: 'getRequeueAt(place.waiter)', replace: 'NEVER' }],
+    name: 'skipped-caller-never-returns',
+    description:
+      'a skipped caller waits beside a free lock, and forever if its signal never aborts',
+    patches: [
+      {
+        file: LOCAL_QUEUE,
+        find: 'const oldest = this.#local?.oldest',
+        replace: 'const oldest = this.#local?.findInLine(() => true)',
+      },
+    ],
     ...FIXED_SEEDS,
   },
   {
     name: 'skipped-caller-stays-in-line',
-    description: 'a skipped caller with a `wait` is admitted after later calls',
-    patches: [{ file: 'core/wait/local-queue.ts', find: 'this.#skipUpTo(next, now)', replace: '' }],
+    description: 'a skipped caller comes back before older ones',
+    patches: [{ file: LOCAL_WAITERS, find: 'if (!this.isSkipped(waiter))', replace: 'if (false)' }],
     ...FIXED_SEEDS,
   },
   {
-    name: 'skipped-caller-watches-for-silence',
-    description: 'a skipped caller takes its idle client for an outage',
-    patches: [{ file: LOCAL_WAITERS, find: 'place.waiter.setSkipped(true)', replace: '' }],
+    name: 'idle-client-sends-nothing',
+    description: 'a client whose callers all lack time never finds out that the lock is free',
+    patches: [{ file: LOCAL_QUEUE, find: 'this.admitted.all.length === 0', replace: 'false' }],
+    ...FIXED_SEEDS,
+  },
+  {
+    name: 'short-queue-is-reordered',
+    description: 'admission control starts in a queue of any length',
+    patches: [{ file: ADMISSION, find: 'queueLength >= LONG_QUEUE_LENGTH', replace: 'true' }],
     ...FIXED_SEEDS,
   },
   {
@@ -73,9 +88,10 @@ export const overloadMutants: readonly Mutant[] = [
     description: 'a skipped caller fails with LOCK_BUSY at once',
     patches: [
       {
-        file: LOCAL_WAITERS,
-        find: 'place.waiter.setSkipped(true)',
-        replace: 'place.waiter.fail(Object.assign(new Error(), { code: "LOCK_BUSY" }))',
+        file: 'core/wait/give-up.ts',
+        find: 'const { state, callDeadline, timeoutAt } = call',
+        replace: `const { state, callDeadline, timeoutAt } = call
+          if (call.queue?.isSkipped(call)) return { at: now, reason: 'timeout' }`,
       },
     ],
     ...FIXED_SEEDS,

@@ -32,9 +32,8 @@ test.for(['memory', 'cas', 'etcd'])(
       for (const [key, count] of Object.entries(outcome.cases)) cases.count(key, count)
     }
     expect(cases.counts['admission'], 'skipped calls').toBeGreaterThan(50)
-    expect(
-      cases.counts['call-order skipped long-signal'],
-      'calls that queued again',
-    ).toBeGreaterThan(0)
+    expect(cases.counts['call-order skipped skipped-call'], 'calls that came back').toBeGreaterThan(
+      0,
+    )
   },
 )
