@@ -44,6 +44,8 @@ export interface OverloadResult {
 interface Load {
   readonly timesCapacity: number
   readonly givesUpBy: 'wait' | 'signal'
+  /** When the callers give up. Defaults to `WAIT_MS`. */
+  readonly waitMs?: number
   readonly options?: AcquireOptions
   /** The replicas that get the calls, in turns. One that is listed twice gets twice the calls. */
   readonly turns?: readonly number[]
@@ -65,6 +67,7 @@ export interface Replicas {
 
 export async function overload(call: LockCall, load: Load): Promise<OverloadResult> {
   const callsPerMs = await measureCapacity(call)
+  const { waitMs = WAIT_MS } = load
   const { turns = EQUAL_TURNS, warmUpMs = WARM_UP_MS, measuredMs = MEASURED_MS } = load
   const { time, runtime, replicas, work, commands, timeout } = createReplicas(new Set(turns).size)
   const lastFinished = replicas.map(() => -1)
@@ -72,7 +75,7 @@ export async function overload(call: LockCall, load: Load): Promise<OverloadResu
   let overtakenCount = 0
   const failedAfterMs: number[] = []
   const createDeadline = (): AcquireOptions =>
-    load.givesUpBy === 'wait' ? { wait: WAIT_MS } : { signal: timeout(WAIT_MS) }
+    load.givesUpBy === 'wait' ? { wait: waitMs } : { signal: timeout(waitMs) }
   const arrive = (index: number): void => {
     const startedAt = runtime.monotonicMs()
     // Calls are spread in turns, as by a load balancer. Random spreading would act like jitter.

@@ -67,10 +67,7 @@ export function chooseError(options: CallerOptions, wait: FailedWait): HoldfastE
   const { outage, waitedMs } = wait
   if (outage && !isNormalSilence(outage)) return chooseOutageError(options, outage)
   if (wait.isDelayed) return createLockDelayError(name, wait.load.backendKind)
-  if (wait.isAfterDataLoss) {
-    const problem = `has lost the queue of this lock, so its waiters give the last holder ${formatDuration(DATA_LOSS_GRACE_MS)} to stop`
-    return createRetryLaterError(name, describeOutage(wait.load.backendKind, problem, undefined))
-  }
+  if (wait.isAfterDataLoss) return createDataLossError(name, wait.load.backendKind)
   // Without a reply to the latest command, the caller's place in the queue may be stale.
   if (wait.isContended) return new LockBusyError(name, { ...(!outage && wait.blockers), waitedMs })
   const problem = wait.hasExpired
@@ -80,11 +77,21 @@ export function chooseError(options: CallerOptions, wait: FailedWait): HoldfastE
 }
 
 export function createLockDelayError(name: string, backendKind: string): UnavailableError {
-  return createRetryLaterError(name, describeOutage(backendKind, LOCK_DELAY_CAUSE, undefined))
+  return createRetryLaterError(name, backendKind, LOCK_DELAY_CAUSE)
 }
 
-function createRetryLaterError(name: string, problem: string): UnavailableError {
-  return new UnavailableError(name, `"${name}": ${problem}. Try again, or allow a longer wait`)
+export function createDataLossError(name: string, backendKind: string): UnavailableError {
+  const problem = `has lost the queue of this lock, so its waiters give the last holder ${formatDuration(DATA_LOSS_GRACE_MS)} to stop`
+  return createRetryLaterError(name, backendKind, problem)
+}
+
+function createRetryLaterError(
+  name: string,
+  backendKind: string,
+  problem: string,
+): UnavailableError {
+  const outage = describeOutage(backendKind, problem, undefined)
+  return new UnavailableError(name, `"${name}": ${outage}. Try again, or allow a longer wait`)
 }
 
 /**

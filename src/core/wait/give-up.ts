@@ -209,7 +209,7 @@ export function createGiveUpError(
     waitedMs: msBetween(callDeadline.startedAt, now),
     isContended: call.isContended,
     isDelayed: isDelayed(deps, call),
-    isAfterDataLoss: now < (queue?.graceEndsAt ?? DISTANT_PAST),
+    isAfterDataLoss: queue?.isAfterDataLoss === true,
     load: dispatcher.load,
   }
   if (reason === 'expired') return chooseError(options, { ...wait, hasExpired: true })

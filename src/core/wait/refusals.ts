@@ -13,7 +13,7 @@ import type { Dispatcher } from '../dispatch/dispatcher.ts'
 import { formatExpiryHint, formatOwner } from '../request/format-owner.ts'
 import type { ResolvedOptions } from '../request/options.ts'
 import { decodeOwnerInfo } from '../request/owner-metadata.ts'
-import { createLockDelayError, describeCurrentOutage } from './choose-error.ts'
+import { createDataLossError, createLockDelayError, describeCurrentOutage } from './choose-error.ts'
 import type { LocalQueue } from './local-queue.ts'
 import type { LockDelay } from './lock-delay.ts'
 
@@ -49,6 +49,7 @@ function findOutage(
   queue: LocalQueue,
 ): HoldfastError | undefined {
   if (lockDelay.find(queueName)?.isConfirmed) return createLockDelayError(name, backend.kind)
+  if (queue.isAfterDataLoss) return createDataLossError(name, backend.kind)
   // Queued callers poll, and so notice an outage themselves. The client's may be another shard's.
   const outage = queue.outage.current ?? (queue.isBusy ? undefined : dispatcher.outage.current)
   if (!outage) return undefined

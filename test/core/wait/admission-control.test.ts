@@ -219,6 +219,16 @@ describe.each(['wait', 'signal'] as const)('with fewer than 32 waiters, by %s', 
   })
 })
 
+test('strict order keeps over 70 % of the goodput, even with signals of 150 ms', async () => {
+  const { goodputShare } = await overload((locks, options, work) => locks.run('a', options, work), {
+    timesCapacity: 4,
+    givesUpBy: 'signal',
+    waitMs: 150,
+    measuredMs: 10_000,
+  })
+  expect(goodputShare).toBeGreaterThan(0.7)
+})
+
 test('a signal keeps its place among callers that give up only by their wait', async () => {
   const { call, flood, isInOrder, served } = createFloodedClient('wait')
   await flood(4)

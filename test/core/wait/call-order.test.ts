@@ -160,12 +160,14 @@ test('a call that gives up in an outage passes its turn on', async () => {
 })
 
 test('a wait that ends just after a data loss names it, because the lock is not busy', async () => {
-  const { time, peer, call, calls, loseData } = createClient()
+  const { time, locks, peer, call, calls, loseData } = createClient()
   await peer.locks.acquire('a')
   await call(2, { wait: '2s' })
   loseData()
-  await time.advance(2000)
-  for (const { error } of calls)
+  await time.advance(1000)
+  const refused = trackOutcome(locks.tryAcquire('a'))
+  await time.advance(1000)
+  for (const { error } of [...calls, refused])
     expect(error).toMatchObject({
       code: 'UNAVAILABLE',
       message: expect.stringContaining('has lost the queue of this lock'),
