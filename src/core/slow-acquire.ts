@@ -50,7 +50,7 @@ export function watchSlowAcquire(client: ClientServices, reporter: WaitReporter)
   const nameLimiter = isWaitExpected ? limiters.expectedWaits : limiters.names
   let isStopped = false
   const reportWait = async (): Promise<void> => {
-    const remainingMs = msBetween(client.timing.timeouts.now(), wait.replyDueAt)
+    const remainingMs = msBetween(client.timing.timeouts.now(), wait.giveUpAt)
     if (remainingMs < DEADLINE_MARGIN_MS) return
     const hasSubscribers = channels['holdfast:slow-acquire'].hasSubscribers
     const delay = reporter.describeServerDelay()

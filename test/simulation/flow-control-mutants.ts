@@ -61,7 +61,7 @@ export const flowControlMutants: readonly Mutant[] = [
   {
     name: 'overtaking-grant-kept',
     description: 'a caller takes a grant although a fault has put an earlier caller behind it',
-    patches: [{ file: ADMITTED, find: 'return caller.isOrdered', replace: 'return false' }],
+    patches: [{ file: ADMITTED, find: 'return weight > capacity ||', replace: 'return false &&' }],
     maxSeeds: 600,
   },
   {
@@ -69,15 +69,9 @@ export const flowControlMutants: readonly Mutant[] = [
     description: 'a caller that has to rejoin the queue holds back no later caller',
     patches: [
       {
-        file: ADMITTED,
-        find: 'isBlocked ||= each.isOrdered &&',
-        replace: 'isBlocked ||= each.isWaitingLocally &&',
-      },
-      { file: ADMITTED, find: 'if (each.isOrdered) each.leavePlace()', replace: ';' },
-      {
-        file: ADMITTED,
-        find: 'if (!each.isOrdered) continue',
-        replace: 'if (!each.hasPlaceSince(this.#rejoinedAt)) continue',
+        file: 'core/wait/waiter.ts',
+        find: 'return !this.backoff.hasSlowReplies',
+        replace: 'return !this.backoff.isRetrying && this.#lostPlaceCount === 0',
       },
     ],
     maxSeeds: 600,

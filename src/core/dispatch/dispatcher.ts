@@ -82,6 +82,8 @@ export interface ServerLoad {
   readonly silentMs: number
   /** The highest recent latency, as of that reply. */
   readonly latencyMs: number
+  /** See `ClientOutage.timeoutDetail`. */
+  readonly timeoutDetail: string
 }
 
 export interface SendOptions extends Partial<CallOptions> {
@@ -167,6 +169,7 @@ export class Dispatcher {
       queuedCount: this.#queue.size,
       silentMs: msBetween(repliedAt, this.#timing.timeouts.now()),
       latencyMs: this.#progress.peakLatencyMs,
+      timeoutDetail: this.outage.timeoutDetail,
     }
   }
 

@@ -1,20 +1,13 @@
 /**
- * The records of outages: of a client, of a name, and of one caller. Other modules report replies
- * and failures to them, and keep no record of their own.
+ * The records of outages: one for the client, and one for each name that has callers. Other modules
+ * report replies and failures to them, and keep no record of their own.
  *
- * They differ because a server can fail for only some commands: one shard may be down, and a full
- * memory rejects new requests, but not renewals.
+ * The two differ because a server can fail for only some names, as when one shard is down.
  */
 
-import { isPermanentError, isServerError } from '../../errors/backoff.ts'
+import { isServerError } from '../../errors/backoff.ts'
 import { getErrorMessage } from '../../errors/error-info.ts'
-import {
-  addMs,
-  DISTANT_PAST,
-  latest,
-  msBetween,
-  type TimeoutInstant,
-} from '../../runtime/instant.ts'
+import { addMs, DISTANT_PAST, latest, type TimeoutInstant } from '../../runtime/instant.ts'
 import type { TimerQueue } from '../../runtime/timer-queue.ts'
 
 /** A period in which the server has not executed commands. */
@@ -23,7 +16,7 @@ export interface Outage {
   /** The last error, or `undefined` if the commands only timed out. */
   readonly cause: unknown
   /** `ClientOutage.timeoutDetail` at the last failure. The reply to a cancellation would clear it. */
-  readonly timeoutDetail?: string
+  readonly timeoutDetail: string
 }
 
 /** Whether a connection has failed, or a command has timed out, since the client's last result. */
@@ -63,7 +56,7 @@ export class ClientOutage {
   }
 }
 
-/** What the callers of one name have seen of the server. Those that send nothing rely on it. */
+/** What the callers of one name have seen of the server. Those that send nothing rely on it too. */
 export class NameOutage {
   #current: Outage | undefined
   #repliedAt: TimeoutInstant = DISTANT_PAST
@@ -77,18 +70,10 @@ export class NameOutage {
     return this.#repliedAt
   }
 
-  /**
-   * Returns the outage as it applies to a caller that has sent nothing.
-   *
-   * @param silentSince - Set if the client has had no reply for a whole request timeout, which is an
-   *   outage even before a command has timed out.
-   */
-  getForCaller(calledAt: TimeoutInstant, silentSince?: TimeoutInstant): Outage | undefined {
-    const since = this.#current?.since ?? silentSince
-    if (since === undefined) return undefined
-    const cause = this.#current?.cause
-    // An error that a poll tolerates could be permanent for a new request, which should find out.
-    return { since: latest(since, calledAt), cause: isPermanentError(cause) ? undefined : cause }
+  /** Returns the part of the outage that a caller has waited through. */
+  getSince(calledAt: TimeoutInstant): Outage | undefined {
+    const outage = this.#current
+    return outage && { ...outage, since: latest(outage.since, calledAt) }
   }
 
   recordReply(at: TimeoutInstant): void {
@@ -96,65 +81,14 @@ export class NameOutage {
     this.#repliedAt = at
   }
 
-  recordFailure(outage: Outage): void {
-    this.#current = { ...outage, since: this.#current?.since ?? outage.since }
-  }
-}
-
-/** What has happened to the commands of one caller, across its attempts. */
-export class CallerOutage {
-  #current: Outage | undefined
-  #progressAt: TimeoutInstant = DISTANT_PAST
-
-  get current(): Outage | undefined {
-    return this.#current
-  }
-
-  /** The last sign of progress, or the start of the current attempt if that is later. */
-  get progressAt(): TimeoutInstant {
-    return this.#progressAt
-  }
-
-  /** Starts with what the other callers of the name have seen. See `NameOutage.getForCaller`. */
-  inherit(outage: Outage | undefined): void {
-    this.#current = outage
-  }
-
-  recordAttempt(now: TimeoutInstant): void {
-    this.#progressAt = now
-  }
-
-  recordReply(now: TimeoutInstant, name: NameOutage | undefined): void {
-    this.#current = undefined
-    this.#progressAt = now
-    name?.recordReply(now)
-  }
-
-  /** Records that the server is working through the commands ahead of this caller's. */
-  recordProgress(at: TimeoutInstant): void {
-    this.#progressAt = latest(this.#progressAt, at)
+  /** Records that the server is working through the commands ahead of a caller's. */
+  recordProgress(): void {
     // Progress on other commands says nothing about an error such as `STORE_FULL`.
     if (!isServerError(this.#current?.cause)) this.#current = undefined
   }
 
-  /** Returns the outage, which starts with the first failure in a row. */
-  recordFailure(failure: Failure, name: NameOutage | undefined): Outage {
-    const { cause, progressAt, timeoutDetail, now, requestTimeoutMs } = failure
-    const since = this.#current?.since ?? latest(this.#progressAt, progressAt)
-    this.#current = { since, cause: cause ?? this.#current?.cause, timeoutDetail }
-    // A caller with a short `wait` gives up before the silence amounts to an outage.
-    if (cause !== undefined || msBetween(since, now) >= requestTimeoutMs)
-      name?.recordFailure(this.#current)
-    return this.#current
+  /** An outage starts with the first failure in a row, and keeps its cause through timeouts. */
+  recordFailure({ since, cause = this.#current?.cause, timeoutDetail }: Outage): Outage {
+    return (this.#current = { since: this.#current?.since ?? since, cause, timeoutDetail })
   }
-}
-
-/** A command that has failed, or has timed out if `cause` is `undefined`. */
-interface Failure {
-  readonly cause: unknown
-  /** The last progress while the command was pending. */
-  readonly progressAt: TimeoutInstant
-  readonly timeoutDetail: string
-  readonly now: TimeoutInstant
-  readonly requestTimeoutMs: number
 }

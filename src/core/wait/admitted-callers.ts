@@ -2,10 +2,10 @@
  * The callers of one name that have a waiter slot. They reach the server, and get the lock, in the
  * order in which they got their slots, even if requests fail or are lost:
  *
- * 1. A caller sends its request only when each earlier one has its place. In an outage, only the
- *    first caller retries.
- * 2. When a caller has to rejoin the server's queue, the later ones leave it, and rejoin behind it.
- * 3. A caller returns a grant that has overtaken an earlier caller, which a resend can cause.
+ * 1. A caller waits for its turn until each earlier one has its place on the server. So in an
+ *    outage, only the first caller retries.
+ * 2. When a caller sends a request, the later ones take theirs back, and rejoin behind it.
+ * 3. A caller returns a grant that has overtaken an earlier caller, which then tries again at once.
  */
 
 import { DISTANT_PAST, type TimeoutInstant } from '../../runtime/instant.ts'
@@ -16,7 +16,8 @@ export interface AdmittedCaller {
   readonly isOrdered: boolean
   /** Whether it waits in its client, so that `resume` may let it send its request. */
   readonly isWaitingLocally: boolean
-  /** Whether it has a request that has not failed, and was sent or confirmed since `time`. */
+  readonly isQueued: boolean
+  /** Whether it has a request that was sent or confirmed since `time`, and no outage is known. */
   hasPlaceSince(time: TimeoutInstant): boolean
   /** Whether its request may have been queued after the one with this fencing token. */
   mayBeBehind(fencingToken: number): boolean
@@ -25,10 +26,12 @@ export interface AdmittedCaller {
   leavePlace(): void
 }
 
+const NONE: readonly never[] = []
+
 export class AdmittedCallers<Caller extends AdmittedCaller> {
   readonly #callers: Caller[] = []
-  /** When a caller last had to rejoin. The requests of earlier callers may have been lost with its. */
-  #rejoinedAt: TimeoutInstant = DISTANT_PAST
+  /** When a caller last lost its place. The requests of earlier callers may have been lost too. */
+  #lostAt: TimeoutInstant = DISTANT_PAST
   #isResumeScheduled = false
 
   get all(): readonly Caller[] {
@@ -46,35 +49,34 @@ export class AdmittedCallers<Caller extends AdmittedCaller> {
     return index >= 0
   }
 
-  /** Whether a caller has a slot, and may send its request now. */
+  /** Whether each earlier caller has its place on the server. */
   hasTurn(caller: Caller): boolean {
-    let isBlocked = false
-    for (const each of this.#callers) {
-      if (each === caller) return !isBlocked || !caller.isOrdered
-      isBlocked ||= each.isOrdered && !each.hasPlaceSince(this.#rejoinedAt)
-    }
-    return false
+    return this.#listEarlier(caller).every((each) => each.hasPlaceSince(this.#lostAt))
   }
 
-  /** Call it when a caller has lost its request, and is going to send another. */
-  recordRejoin(caller: Caller, now: TimeoutInstant): void {
-    if (!caller.isOrdered) return
-    this.#rejoinedAt = now
-    for (const each of this.#callers.slice(this.#callers.indexOf(caller) + 1))
-      if (each.isOrdered) each.leavePlace()
+  /** Call it before a caller sends a request. */
+  makeWayFor(caller: Caller): void {
+    if (caller === this.#callers.at(-1) || !caller.isOrdered) return
+    const later = this.#callers.slice(this.#callers.indexOf(caller) + 1)
+    for (const each of later.filter(isOrdered)) each.leavePlace()
+  }
+
+  /**
+   * Call it when a caller has lost its place, or has returned a grant. The server has answered, so
+   * an earlier caller without a reply need not wait for its timeout or its backoff.
+   */
+  recordLostPlace(caller: Caller, now: TimeoutInstant): void {
+    this.#lostAt = now
+    for (const each of this.#listEarlier(caller)) if (!each.isQueued) each.leavePlace()
+    this.resumeInOrder()
   }
 
   /** Whether a grant shows that the caller's request is ahead of an earlier caller's. */
   hasOvertaken(caller: Caller, fencingToken: number, capacity: number): boolean {
-    let weight = caller.weight
-    for (const each of this.#callers) {
-      if (each === caller) break
-      if (!each.isOrdered) continue
-      // If the earlier requests were ahead, the server has granted them too, so all of them fit.
-      weight += each.weight
-      if (weight > capacity || each.mayBeBehind(fencingToken)) return caller.isOrdered
-    }
-    return false
+    const earlier = this.#listEarlier(caller)
+    // If the earlier requests were ahead, the server has granted them too, so all of them fit.
+    const weight = earlier.reduce((sum, each) => sum + each.weight, caller.weight)
+    return weight > capacity || earlier.some((each) => each.mayBeBehind(fencingToken))
   }
 
   /**
@@ -91,6 +93,15 @@ export class AdmittedCallers<Caller extends AdmittedCaller> {
         if (this.hasTurn(each)) each.resume()
     })
   }
+
+  #listEarlier(caller: Caller): readonly Caller[] {
+    const index = this.#callers.indexOf(caller)
+    return index > 0 && caller.isOrdered ? this.#callers.slice(0, index).filter(isOrdered) : NONE
+  }
+}
+
+function isOrdered(caller: AdmittedCaller): boolean {
+  return caller.isOrdered
 }
 
 function isWaitingLocally(caller: AdmittedCaller): boolean {

@@ -156,6 +156,7 @@ export class Attempt implements Renewable {
         },
         onTimeout: () => {
           this.#isCallPending = false
+          deps.dispatcher.abandon(this.call)
           this.#handleNoReply(undefined)
           this.#finishLateReply()
         },
@@ -337,6 +338,8 @@ export class Attempt implements Renewable {
     this.#end('ended')
     dispatcher.cancel(this.call)
     if (!this.call.wasSent) return onCancelled?.()
+    // On a silent connection, the cancellation may overtake the `acquire`, and needs a tombstone.
+    if (this.#isCallPending && !dispatcher.isProgressing(this.call)) dispatcher.abandon(this.call)
     const { ttlMs, waiterTtlMs } = this.#request
     // An `acquire` without a reply has probably not been queued, so the caller's next attempt does
     // not wait for the longer TTL of a waiter.

@@ -98,7 +98,7 @@ function createRetryLaterError(
  * Describes a `wait` that has ended before the server said anything about the lock. Like HikariCP's
  * timeout, it has the counts, which tell a backlog in this client from a slow server.
  */
-function describeDelay({ waitedMs, load, outage }: FailedWait): string {
+function describeDelay({ waitedMs, load }: FailedWait): string {
   const { backendKind, silentMs, latencyMs, inFlightCount, queuedCount } = load
   const within = `within ${formatDuration(waitedMs)}`
   const reply =
@@ -110,7 +110,7 @@ function describeDelay({ waitedMs, load, outage }: FailedWait): string {
   const isSlow = silentMs < Math.max(waitedMs / 2, 2 * latencyMs)
   return isSlow
     ? `the server (${backendKind}) is slow: it answers other requests, but not this one ${within} ${facts}. It is unknown whether the lock is free. Allow a longer wait, or see docs/edge-cases.md#slow-servers`
-    : `the server (${backendKind}) did not respond ${within} ${facts}${outage?.timeoutDetail ?? ''}`
+    : `the server (${backendKind}) did not respond ${within} ${facts}${load.timeoutDetail}`
 }
 
 /** Whether the wait has merely ended while a command was pending, as it can on a healthy server. */

@@ -1,18 +1,20 @@
 /**
  * When and why a waiting call gives up. `findGiveUp` is the only place that decides it. A waiter
- * asks in each new state, on an abort or a `close()`, and again at the time that it was told.
+ * asks in each new state, after a failure, an abort or a `close()`, and at the time that it was told.
  *
- * | Reason     | When                                                       | Error                |
- * | ---------- | ---------------------------------------------------------- | -------------------- |
- * | `aborted`  | the signal aborts                                          | the signal's reason  |
- * | `closed`   | the client is closed                                       | `CLOSED`             |
- * | `timeout`  | `wait` ends, plus some jitter in a crowded queue           | see below            |
- * | `expired`  | `wait` has ended, and its last request or grant was lost   | see below            |
- * | `outage`   | without a `wait`, the server has failed for too long       | `UNAVAILABLE`        |
- * | `no-reply` | as `timeout` or `outage`, but its `acquire` is still open  | see below            |
+ * 1. **Its signal aborts, or its client is closed.** It fails at once, with the signal's reason or
+ *    with `CLOSED`.
+ * 2. **Its `wait` ends.** Three things make that later:
+ *    - In a crowded queue, jitter adds up to a tenth of the `wait`, and at most 500 ms.
+ *    - If the backend has examined a new server during the call, it gets 500 ms more.
+ *    - `tryRun` and `tryAcquire` wait for the server's first answer, for up to one request timeout.
+ * 3. **An outage lasts too long,** unless a `wait` covers it. With `wait: 0`, that is at once.
+ *    Without a `wait`, it is after one request timeout (5 s). If such a call was already in
+ *    line, it first waits for as long as the server keeps a silent waiter (2 min).
  *
- * The error is `LOCK_BUSY` if the server has told the call to wait, and there is no outage, lock
- * delay or recent data loss. Otherwise it is `UNAVAILABLE`, or the server's own error. `choose-error.ts` words it.
+ * In cases 2 and 3, the error is `LOCK_BUSY` if the server has told the call to wait, and there is no
+ * outage, lock delay or recent data loss. `tryRun` and `tryAcquire` return that as a value. Otherwise
+ * it is `UNAVAILABLE`, or the server's own error. `choose-error.ts` words it.
  *
  * A call also fails, without waiting, if it is refused (`refusals.ts`), if an operator removes its
  * request, or if the server reports an error that no retry can fix.
@@ -35,18 +37,18 @@ import type { Dispatcher } from '../dispatch/dispatcher.ts'
 import type { Outage } from '../dispatch/outages.ts'
 import type { ResolvedOptions } from '../request/options.ts'
 import { chooseError } from './choose-error.ts'
-import { describeBlockers, type HolderLookup, NO_LOOKUP } from './holder-lookup.ts'
+import { describeBlockers, type HolderLookup } from './holder-lookup.ts'
 import type { LocalQueue, QueueMember } from './local-queue.ts'
 import type { LockDelay } from './lock-delay.ts'
 import type { RetryBackoff } from './retry-backoff.ts'
-import type { WaiterState } from './waiter-state.ts'
+import { isInLine, type WaiterState } from './waiter-state.ts'
 
 /** In a shorter queue, the timeouts are far enough apart to need no jitter. */
 export const CROWDED_QUEUE_LENGTH = 8
 /** Many multi-locks can compete for a name with a short queue, while they wait for earlier names. */
 const CROWDED_MULTI_LOCK_QUEUE_LENGTH = 2
 
-type GiveUpReason = 'aborted' | 'closed' | 'timeout' | 'expired' | 'outage' | 'no-reply'
+type GiveUpReason = 'aborted' | 'closed' | 'timeout' | 'outage'
 
 interface GiveUp {
   /** If this is in the future, the waiter asks again then, because the facts may have changed. */
@@ -58,14 +60,14 @@ interface GiveUp {
 export interface WaitingCall extends QueueMember {
   readonly options: ResolvedOptions
   readonly state: WaiterState
-  /** The callers of its client for the same name. A try is not among them, and has none. */
-  readonly queue: LocalQueue | undefined
+  /** The callers of its client for the same name, with what they have seen of the server. */
+  readonly queue: LocalQueue
   readonly backoff: RetryBackoff
   readonly startedAt: TimeoutInstant
-  /** When its `wait` ends, before any jitter for this name. */
+  /** The end of its `wait`, plus the overtime that a multi-lock has got for an earlier name. */
   readonly timeoutAt: TimeoutInstant
-  /** The outage of its own commands. */
-  readonly outage: Outage | undefined
+  /** Whether it has been in line behind other callers. */
+  readonly waited: boolean
   /** The length of the queue that it joined, in this client or on the server. */
   readonly joinedBehind: number
   /**
@@ -88,32 +90,17 @@ const KEEP_WAITING: GiveUp = { at: NEVER, reason: 'timeout' }
 
 /** Returns when and why a call gives up, unless something happens before. */
 export function findGiveUp(deps: GiveUpDeps, call: WaitingCall, now: TimeoutInstant): GiveUp {
-  const { state, options } = call
-  if (options.signal?.aborted) return { at: now, reason: 'aborted' }
+  if (call.options.signal?.aborted) return { at: now, reason: 'aborted' }
   if (deps.shutdown.isClosed) return { at: now, reason: 'closed' }
-  if (options.waitMs === 0) return findEndOfTry(deps, call)
-  if (!options.hasExplicitTimeout) return findEndOfOutage(deps, call, now)
-  // A `wait` also covers outages, except an unknown error that has outlasted the caller's request.
   const endOfWait = findEndOfWait(deps, call, now)
-  if (state.type !== 'queued' || !isPermanentError(call.outage?.cause)) return endOfWait
   const endOfOutage = findEndOfOutage(deps, call, now)
   return endOfOutage.at < endOfWait.at ? endOfOutage : endOfWait
 }
 
-/** A call with `wait: 0` waits for one answer, and for the end of a lock delay. */
-function findEndOfTry({ limits }: GiveUpDeps, { state, outage }: WaitingCall): GiveUp {
-  // It is queued only while it renews a grant that was slow.
-  if (state.type === 'queued')
-    return { at: addMs(state.since, limits.requestTimeoutMs), reason: 'timeout' }
-  if (outage) return { at: outage.since, reason: 'outage' }
-  const hasLostGrant = state.type === 'backing-off' && state.after === 'lost-place'
-  return hasLostGrant ? { at: DISTANT_PAST, reason: 'expired' } : KEEP_WAITING
-}
-
 function findEndOfWait(deps: GiveUpDeps, call: WaitingCall, now: TimeoutInstant): GiveUp {
   const { state, callDeadline, timeoutAt } = call
-  if (state.type === 'backing-off' && state.after === 'lost-place')
-    return { at: timeoutAt, reason: 'expired' }
+  // A call with `wait: 0` waits for one answer, and for the end of a lock delay.
+  if (call.options.waitMs === 0 && !hasLostPlace(state)) return KEEP_WAITING
   if (state.type === 'backing-off' || state.type === 'delayed')
     return { at: timeoutAt, reason: 'timeout' }
 
@@ -121,14 +108,9 @@ function findEndOfWait(deps: GiveUpDeps, call: WaitingCall, now: TimeoutInstant)
   if (now < endsAt) return { at: endsAt, reason: 'timeout' }
 
   if (now < callDeadline.answerDueAt && !hasAnswer(deps, call)) {
-    // No reply wakes a try in the local queue, so it asks again each time that its wait has doubled.
+    // No reply wakes a local waiter, so it asks again each time that its wait has doubled.
     const doubledAt = addMs(now, msBetween(callDeadline.startedAt, now))
     return { at: earliest(callDeadline.answerDueAt, doubledAt), reason: 'timeout' }
-  }
-
-  if (state.type === 'sending') {
-    const isServed = call.isContended || deps.dispatcher.isProgressing(state.attempt.call)
-    if (call.outage || !isServed) return { at: now, reason: 'no-reply' }
   }
 
   if (!isCrowded(call)) return { at: timeoutAt, reason: 'timeout' }
@@ -136,40 +118,45 @@ function findEndOfWait(deps: GiveUpDeps, call: WaitingCall, now: TimeoutInstant)
   return { at: addMs(callDeadline.waitEndsAt, jitterMs), reason: 'timeout' }
 }
 
-/** Whether the server has said anything about the lock, or has failed to. */
-function hasAnswer(deps: GiveUpDeps, call: WaitingCall): boolean {
-  if (call.callDeadline.isContended || isDelayed(deps, call)) return true
-  if (call.state.type === 'local') return call.isContended
-  return call.backoff.isRetrying || call.outage !== undefined
-}
-
-/** A call without a `wait` gives up after one request timeout of an outage. */
 function findEndOfOutage(deps: GiveUpDeps, call: WaitingCall, now: TimeoutInstant): GiveUp {
+  const { state, options, queue, startedAt } = call
   const { requestTimeoutMs, waiterTtlMs } = deps.limits
-  const { type } = call.state
   const outage = getOutage(deps, call, now)
   // A local waiter is not told of failures, so it asks again whenever an outage could be too long.
-  if (!outage && type !== 'local') return KEEP_WAITING
-  const endsAt = addMs(outage?.since ?? now, requestTimeoutMs)
-  if (type === 'sending') return { at: endsAt, reason: 'no-reply' }
-  // Once the server has replied, the call waits for as long as the server keeps a request.
-  const repliedAt = call.queue?.outage.repliedAt ?? DISTANT_PAST
-  const hasPlace = (type === 'local' || type === 'queued') && repliedAt >= call.startedAt
-  const expiresAt = hasPlace ? addMs(repliedAt, waiterTtlMs + requestTimeoutMs) : DISTANT_PAST
-  return { at: latest(endsAt, expiresAt), reason: 'outage' }
+  if (!outage && state.type !== 'local') return KEEP_WAITING
+  const since = outage?.since ?? now
+  if (options.waitMs === 0) return { at: since, reason: 'outage' }
+  // Polls tolerate an unknown error, but no `wait` covers it for longer than a request lasts.
+  if (options.hasExplicitTimeout && !isPermanentError(outage?.cause)) return KEEP_WAITING
+  const { repliedAt } = queue.outage
+  // A caller that rejoins in its client's order is still in line.
+  const hasPlace = call.isQueued || (call.waited && call.isOrdered)
+  const keptUntil =
+    hasPlace && repliedAt >= startedAt ? addMs(repliedAt, waiterTtlMs) : DISTANT_PAST
+  return { at: addMs(latest(since, keptUntil), requestTimeoutMs), reason: 'outage' }
 }
 
-/** A caller that sends nothing relies on what the other callers of its name have seen. */
+/** For a local waiter, a long silence is an outage even before a command of its name times out. */
 function getOutage(deps: GiveUpDeps, call: WaitingCall, now: TimeoutInstant): Outage | undefined {
-  if (call.state.type !== 'local') return call.outage
   const { dispatcher, limits } = deps
+  const outage = call.queue.outage.getSince(call.startedAt)
+  if (outage || call.state.type !== 'local') return outage
   const isSilent =
     msBetween(dispatcher.progressAt, now) >= limits.requestTimeoutMs &&
     dispatcher.load.inFlightCount > 0
-  return call.queue?.outage.getForCaller(
-    call.startedAt,
-    isSilent ? dispatcher.progressAt : undefined,
-  )
+  const since = latest(dispatcher.progressAt, call.startedAt)
+  return isSilent ? { since, cause: undefined, timeoutDetail: '' } : undefined
+}
+
+/** Whether the server has said anything about the lock, or has failed to. */
+function hasAnswer(deps: GiveUpDeps, call: WaitingCall): boolean {
+  // A call that has sent a request waits for its own answer.
+  const { isContended } = call.state.type === 'local' ? call : call.callDeadline
+  return isContended || isDelayed(deps, call) || call.queue.outage.current !== undefined
+}
+
+function hasLostPlace(state: WaiterState): boolean {
+  return state.type === 'backing-off' && state.after === 'lost-place'
 }
 
 function isDelayed({ lockDelay }: GiveUpDeps, { options }: WaitingCall): boolean {
@@ -187,11 +174,11 @@ function isCrowded(call: WaitingCall): boolean {
 
 /** A lower bound for the number of waiters when `wait` ends. */
 function countWaiters(call: WaitingCall): number {
-  return Math.max(getLastLookup(call).snapshot?.omittedWaiters ?? 0, call.queue?.size ?? 0)
+  return Math.max(getLastLookup(call).snapshot?.omittedWaiters ?? 0, call.queue.size)
 }
 
 function getLastLookup({ queue, options, callDeadline }: WaitingCall): HolderLookup {
-  return queue?.lookups.getAtTimeout(options.waitMs, callDeadline.waitEndsAt) ?? NO_LOOKUP
+  return queue.lookups.getAtTimeout(options.waitMs, callDeadline.waitEndsAt)
 }
 
 /** Returns the error of a call that gives up now. */
@@ -205,27 +192,22 @@ export function createGiveUpError(
   if (reason === 'closed') return new ClosedError(options.name)
   const { dispatcher, backend, limits } = deps
   const now = deps.timing.timeouts.now()
-  const wait = {
-    waitedMs: msBetween(callDeadline.startedAt, now),
-    isContended: call.isContended,
-    isDelayed: isDelayed(deps, call),
-    isAfterDataLoss: queue?.isAfterDataLoss === true,
-    load: dispatcher.load,
-  }
-  if (reason === 'expired') return chooseError(options, { ...wait, hasExpired: true })
-
   const outage = getOutage(deps, call, now)
   const blocked = {
     fencingToken: call.fencingToken,
-    ahead: state.type === 'local' || state.type === 'queued' ? call.ahead : undefined,
-    isSkipped: queue?.isSkipped(call) === true,
+    ahead: isInLine(state) ? call.ahead : undefined,
+    isSkipped: queue.isSkipped(call),
     waiterCount: countWaiters(call),
     callStartedAt: callDeadline.startedAt,
     now,
   }
   return chooseError(options, {
-    ...wait,
-    hasExpired: call.backoff.hasSlowReplies,
+    waitedMs: msBetween(callDeadline.startedAt, now),
+    isContended: call.isContended,
+    isDelayed: isDelayed(deps, call),
+    isAfterDataLoss: queue.isAfterDataLoss,
+    load: dispatcher.load,
+    hasExpired: hasLostPlace(state) || call.backoff.hasSlowReplies,
     blockers: describeBlockers(getLastLookup(call), blocked, backend.policy),
     outage: outage && {
       backendKind: backend.kind,

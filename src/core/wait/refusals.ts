@@ -14,32 +14,38 @@ import { formatExpiryHint, formatOwner } from '../request/format-owner.ts'
 import type { ResolvedOptions } from '../request/options.ts'
 import { decodeOwnerInfo } from '../request/owner-metadata.ts'
 import { createDataLossError, createLockDelayError, describeCurrentOutage } from './choose-error.ts'
-import type { LocalQueue } from './local-queue.ts'
+import type { LocalQueue, LocalQueues } from './local-queue.ts'
 import type { LockDelay } from './lock-delay.ts'
 
 interface RefusalDeps {
   readonly dispatcher: Dispatcher
+  readonly localQueues: LocalQueues
   readonly lockDelay: LockDelay
   readonly backend: { readonly kind: string; readonly policy: BackendPolicy }
 }
 
-/**
- * Returns the error of a call that the waiting callers of its client rule out: a try that would
- * overtake them, or a call that would exceed its `maxWaiters`.
- */
-export function findLocalRefusal(
+/** Returns the error of a call with `wait: 0` that would overtake the callers of its client. */
+export function refuseOvertaking(
   deps: RefusalDeps,
   options: ResolvedOptions,
-  queue: LocalQueue,
 ): HoldfastError | undefined {
-  const { name, waitMs, weight, capacity, maxWaiters } = options
-  if (waitMs === 0 && queue.blocksTry(weight, capacity))
-    return (
-      findOutage(deps, options, queue) ?? new LockBusyError(name, { holder: 'an earlier caller' })
-    )
-  if (waitMs > 0 && queue.exceedsMaxWaiters(weight, capacity, maxWaiters))
-    return new LockBusyError(name, { maxWaiters, outage: findOutage(deps, options, queue) })
-  return undefined
+  const { name, queueName, weight, capacity } = options
+  const queue = deps.localQueues.get(queueName)
+  if (!queue?.blocksTry(weight, capacity)) return undefined
+  return (
+    findOutage(deps, options, queue) ?? new LockBusyError(name, { holder: 'an earlier caller' })
+  )
+}
+
+/** Returns the error of a waiting call that would exceed its `maxWaiters`. */
+export function refuseExcess(
+  deps: RefusalDeps,
+  options: ResolvedOptions,
+): HoldfastError | undefined {
+  const { name, queueName, weight, capacity, maxWaiters } = options
+  const queue = deps.localQueues.get(queueName)
+  if (!queue?.exceedsMaxWaiters(weight, capacity, maxWaiters)) return undefined
+  return new LockBusyError(name, { maxWaiters, outage: findOutage(deps, options, queue) })
 }
 
 /** Returns the error of an outage that explains the callers in a queue, if one is known. */

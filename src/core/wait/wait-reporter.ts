@@ -9,7 +9,7 @@ import { getErrorCode } from '../../errors/error-info.ts'
 import { isRefusedTry, LockBusyError } from '../../errors/errors.ts'
 import type { Log } from '../../log/log.ts'
 import { type AsyncContext, captureContext } from '../../runtime/async-context.ts'
-import { msBetween, type TimeoutInstant } from '../../runtime/instant.ts'
+import { latest, msBetween, type TimeoutInstant } from '../../runtime/instant.ts'
 import type { TimerHandle } from '../../runtime/timer-queue.ts'
 import type { Outage } from '../dispatch/outages.ts'
 import { emit } from '../lease/events.ts'
@@ -19,7 +19,7 @@ import { readTraceparent } from '../request/owner-metadata.ts'
 import { sampleBlockers } from './blocker-sampler.ts'
 import type { Caller } from './caller.ts'
 import { describeCurrentOutage } from './choose-error.ts'
-import { HolderLookups, type LookupDeps } from './holder-lookup.ts'
+import type { LookupDeps } from './holder-lookup.ts'
 import type { LocalQueue } from './local-queue.ts'
 import type { WaiterState } from './waiter-state.ts'
 
@@ -29,11 +29,10 @@ export interface ReportedCall {
   readonly caller: Caller
   readonly context: AsyncContext
   readonly state: WaiterState
-  readonly queue: Pick<LocalQueue, 'reportLookups' | 'outage'> | undefined
+  readonly queue: Pick<LocalQueue, 'reportLookups' | 'outage'>
   readonly startedAt: TimeoutInstant
   readonly waitedMs: number
-  readonly replyDueAt: TimeoutInstant
-  readonly outage: Outage | undefined
+  readonly giveUpAt: TimeoutInstant
   readonly fencingToken: number
   readonly ahead: number
 }
@@ -73,7 +72,7 @@ export class WaitReporter {
     const { name, kind, trace } = call.options
     if (trace?.traceparent) {
       const lookUp = (): Promise<QueueSnapshot | null> =>
-        this.#lookups.readOrReuse(this.#deps, call.options)
+        call.queue.reportLookups.readOrReuse(this.#deps, call.options)
       this.#blockerSampler ??= sampleBlockers(call, lookUp, trace, this.#deps.timing.timeouts)
     }
     this.watchSlowAcquire()
@@ -107,7 +106,10 @@ export class WaitReporter {
     emit('holdfast:unavailable', this.call.context, () => ({
       lockName: name,
       kind,
-      unavailableMs: msBetween(since, this.#deps.timing.timeouts.now()),
+      unavailableMs: msBetween(
+        latest(since, this.call.startedAt),
+        this.#deps.timing.timeouts.now(),
+      ),
       message: `"${name}" has to wait: ${describeCurrentOutage(this.#deps.backend.kind, cause)}`,
     }))
   }
@@ -121,7 +123,7 @@ export class WaitReporter {
   describeServerDelay(): string | undefined {
     const { dispatcher, backend } = this.#deps
     const { state, queue } = this.call
-    const outage = state.type === 'local' ? queue?.outage.current : this.call.outage
+    const outage = queue.outage.current
     if (outage) return describeCurrentOutage(backend.kind, outage.cause)
     if (state.type !== 'sending' || !state.attempt.call.isQueued) return undefined
     return dispatcher.isProgressing(state.attempt.call)
@@ -131,11 +133,7 @@ export class WaitReporter {
 
   /** Reads the holders now. */
   inspect(): Promise<QueueSnapshot | null> {
-    return this.#lookups.read(this.#deps, this.call.options)
-  }
-
-  get #lookups(): HolderLookups {
-    return this.call.queue?.reportLookups ?? new HolderLookups()
+    return this.call.queue.reportLookups.read(this.#deps, this.call.options)
   }
 }
 

@@ -33,6 +33,8 @@ interface Local {
 /** Waits for the reply to its `acquire`. */
 interface Sending {
   readonly type: 'sending'
+  /** Whether this is the caller's first attempt. */
+  readonly isFirst: boolean
   readonly attempt: Attempt
 }
 
@@ -40,7 +42,6 @@ interface Sending {
 interface Queued {
   readonly type: 'queued'
   readonly attempt: Attempt
-  readonly since: TimeoutInstant
 }
 
 /** Waits for the end of the lock delay outside the queue, so that nothing takes it for a holder. */
@@ -63,4 +64,9 @@ interface BackingOff {
 /** Holds the lock, or has failed. */
 interface Done {
   readonly type: 'done'
+}
+
+/** Whether the caller waits behind others, in its client or on the server. */
+export function isInLine({ type }: WaiterState): boolean {
+  return type === 'local' || type === 'queued'
 }

@@ -13,12 +13,13 @@ import {
   type NotFoundResult,
   type WaitingResult,
 } from '../../contract.ts'
-import { BackendError, ForceReleasedError, type HoldfastError } from '../../errors/errors.ts'
+import { BackendError, ForceReleasedError } from '../../errors/errors.ts'
 import { type AsyncContext, captureContext } from '../../runtime/async-context.ts'
 import {
   addMs,
   DISTANT_PAST,
   earliest,
+  latest,
   type LeaseInstant,
   msBetween,
   NEVER,
@@ -26,7 +27,7 @@ import {
 } from '../../runtime/instant.ts'
 import type { TimerHandle } from '../../runtime/timer-queue.ts'
 import { onAbort } from '../../util/abort.ts'
-import { CallerOutage, type Outage } from '../dispatch/outages.ts'
+import type { Outage } from '../dispatch/outages.ts'
 import { type LeaseDeps, LeaseHandle } from '../lease/lease-handle.ts'
 import { endRetention } from '../lease/retention.ts'
 import { CallDeadline } from '../request/call-deadline.ts'
@@ -39,7 +40,7 @@ import { createGiveUpError, CROWDED_QUEUE_LENGTH, findGiveUp, type WaitingCall }
 import { countAhead, getLookupDueAt } from './holder-lookup.ts'
 import type { LocalQueue, LocalQueues, QueueMember } from './local-queue.ts'
 import type { Delay, LockDelay } from './lock-delay.ts'
-import { createRejectionError, findLocalRefusal } from './refusals.ts'
+import { createRejectionError, refuseExcess, refuseOvertaking } from './refusals.ts'
 import { RetryBackoff } from './retry-backoff.ts'
 import {
   emitAcquireFailed,
@@ -47,13 +48,14 @@ import {
   type ReporterDeps,
   WaitReporter,
 } from './wait-reporter.ts'
-import type { WaiterState } from './waiter-state.ts'
+import { isInLine, type WaiterState } from './waiter-state.ts'
 
 /** A caller's place in the server's queue. */
 type Position = Pick<WaitingResult, 'fencingToken' | 'ahead' | 'predecessor'>
 
 const NOT_QUEUED: Position = { fencingToken: 0, ahead: 0 }
 const NEW: WaiterState = { type: 'new' }
+const LOCAL: WaiterState = { type: 'local' }
 const DONE: WaiterState = { type: 'done' }
 
 export interface WaiterDeps extends AttemptDeps, ReporterDeps {
@@ -70,11 +72,15 @@ export function acquire(
   options: ResolvedOptions,
   caller: Caller,
 ): Promise<LeaseHandle> {
-  if (!deps.shutdown.isClosed) return new Waiter(deps, options, caller).outcome
-  return deps.shutdown.rejectClosed(options.name).catch((error: unknown) => {
+  const { name, signal, waitMs } = options
+  const refuse = (error: unknown): Promise<never> => {
     if (!caller.isTentative) emitAcquireFailed(options, 0, error)
-    throw error
-  })
+    return Promise.reject(error)
+  }
+  if (deps.shutdown.isClosed) return deps.shutdown.rejectClosed(name).catch(refuse)
+  if (signal?.aborted) return refuse(signal.reason)
+  const refusal = waitMs > 0 ? refuseExcess(deps, options) : undefined
+  return refusal ? refuse(refusal) : new Waiter(deps, options, caller).outcome
 }
 
 class Waiter implements AttemptOwner, QueueMember, WaitingCall, ReportedCall, Closable {
@@ -84,12 +90,12 @@ class Waiter implements AttemptOwner, QueueMember, WaitingCall, ReportedCall, Cl
   readonly context: AsyncContext = captureContext()
   readonly startedAt: TimeoutInstant
   readonly callDeadline: CallDeadline
+  readonly queue: LocalQueue
   readonly backoff: RetryBackoff
   readonly outcome: Promise<LeaseHandle>
 
   readonly #deps: WaiterDeps
   readonly #settle: PromiseWithResolvers<LeaseHandle>
-  readonly #outage = new CallerOutage()
   /** See `CallDeadline.overtimeMs`. The jitter of this name must not postpone its own timeout. */
   readonly #overtimeMs: number
   readonly #allowExit: () => void
@@ -97,11 +103,12 @@ class Waiter implements AttemptOwner, QueueMember, WaitingCall, ReportedCall, Cl
   readonly #removeAbortListener: (() => void) | undefined
   #state: WaiterState = NEW
   #timer: TimerHandle | undefined
-  #queue: LocalQueue | undefined
+  /** When it last sent an `acquire`, or had a reply or another sign of progress. */
+  #progressAt: TimeoutInstant = DISTANT_PAST
   #firstSentAt: TimeoutInstant | undefined
   /** The place of its last request that the server has queued. */
   #position = NOT_QUEUED
-  #joinedBehind = 0
+  #joinedBehind: number
   #waited = false
   /** How often a request or a grant of this caller has expired. */
   #lostPlaceCount = 0
@@ -121,9 +128,16 @@ class Waiter implements AttemptOwner, QueueMember, WaitingCall, ReportedCall, Cl
     this.#removeAbortListener = options.signal && onAbort(options.signal, () => this.#check())
     this.#allowExit = deps.timing.runtime.stayAlive()
     this.#unregister = deps.shutdown.register(this)
-    if (caller.wasRefused) this.callDeadline.recordContention()
-    if (options.signal?.aborted) this.fail(options.signal.reason)
-    else this.#proceed(this.startedAt)
+    const { localQueues } = deps
+    const queue =
+      options.waitMs > 0 ? localQueues.getOrCreate(options.queueName) : localQueues.createPrivate()
+    this.queue = queue
+    this.#joinedBehind = queue.size
+    // During an outage, what the server has told the other callers may be long out of date.
+    if (caller.wasRefused || (queue.isBusy && !queue.outage.current))
+      this.callDeadline.recordContention()
+    queue.add(this, options.capacity)
+    this.#proceed(this.startedAt)
   }
 
   // Transitions
@@ -137,52 +151,39 @@ class Waiter implements AttemptOwner, QueueMember, WaitingCall, ReportedCall, Cl
 
   /** Makes the next attempt, unless the caller has to wait for something else first. */
   #proceed(now: TimeoutInstant): void {
+    const { queue } = this
+    if (queue.isWaitingForSlot(this)) {
+      this.#moveTo(LOCAL, now)
+      return this.#recordQueued(undefined)
+    }
     const delay = this.#keepsPlaceInDelay ? undefined : this.#delay
     if (delay) return this.#waitForDelay(delay.ended)
-    const isNew = !this.#queue && this.#firstSentAt === undefined
-    const refusal = isNew ? this.#enterLocalQueue() : undefined
+    // In an outage, a new caller finds out whether the server is back. The first may hang for long.
+    const isProbe = this.#state === NEW && queue.outage.current !== undefined
+    if (!isProbe && !queue.admitted.hasTurn(this)) return this.#waitForTurn()
+    const until = queue.graceEndsAt
+    if (now < until) return this.#moveTo({ type: 'backing-off', after: 'lost-place', until }, now)
+    const refusal = this.options.waitMs === 0 && refuseOvertaking(this.#deps, this.options)
     if (refusal) return this.fail(refusal)
 
-    const queue = this.#queue
-    if (queue && !queue.admitted.hasTurn(this)) return this.#waitLocally(queue, now)
-    if (queue && now < queue.graceEndsAt)
-      return this.#moveTo(
-        { type: 'backing-off', after: 'lost-place', until: queue.graceEndsAt },
-        now,
-      )
-
+    queue.admitted.makeWayFor(this)
+    const isFirst = this.#firstSentAt === undefined
     this.#firstSentAt ??= now
-    this.#outage.recordAttempt(now)
+    this.#progressAt = now
+    const remainingMs = msBetween(now, findGiveUp(this.#deps, this, now).at)
     const attempt = new Attempt(this.#deps, this, {
       waitedMs: Math.round(msBetween(this.callDeadline.startedAt, now)),
-      isAtWaiterLimit: queue?.isAtLimit === true,
+      isAtWaiterLimit: queue.isAtLimit,
       lostPlaceCount: this.#lostPlaceCount,
-      withinMs: Math.min(this.#deps.limits.requestTimeoutMs, msBetween(now, this.replyDueAt)),
+      withinMs: Math.min(this.#deps.limits.requestTimeoutMs, remainingMs),
     })
-    this.#moveTo({ type: 'sending', attempt }, now)
+    this.#moveTo({ type: 'sending', attempt, isFirst }, now)
     if (attempt.call.isQueued) this.#report.watchSlowAcquire()
   }
 
-  /** Returns the caller's error if its client refuses it. A try takes no place in the queue. */
-  #enterLocalQueue(): HoldfastError | undefined {
-    const { queueName, waitMs, capacity } = this.options
-    const { localQueues } = this.#deps
-    const queue = waitMs > 0 ? localQueues.getOrCreate(queueName) : localQueues.get(queueName)
-    const refusal = queue && findLocalRefusal(this.#deps, this.options, queue)
-    if (!queue || refusal || waitMs === 0) return refusal
-    this.#queue = queue
-    this.#joinedBehind = queue.size
-    // During an outage, what the server has told the other callers may be long out of date.
-    if (queue.isBusy && !queue.outage.current) this.callDeadline.recordContention()
-    queue.add(this, capacity)
-    return undefined
-  }
-
-  #waitLocally(queue: LocalQueue, now: TimeoutInstant): void {
-    this.#outage.inherit(undefined)
-    this.#moveTo({ type: 'local' }, now)
-    if (queue.isWaitingForSlot(this)) this.#recordQueued(undefined)
-    else this.#report.watchSlowAcquire()
+  #waitForTurn(): void {
+    this.#moveTo(LOCAL, this.#now)
+    this.#report.watchSlowAcquire()
   }
 
   #waitForDelay(isOver: Promise<unknown>): void {
@@ -197,31 +198,24 @@ class Waiter implements AttemptOwner, QueueMember, WaitingCall, ReportedCall, Cl
 
   resume(): void {
     if (!this.#check()) return
-    const shared = this.#queue?.outage
-    // The caller's time without a reply started when it called, not when its turn came. And a
-    // caller whose turn comes just before its `wait` ends has no time to notice an outage itself.
-    const isUnanswered = shared && shared.repliedAt < this.startedAt
-    if (this.isWaitingLocally && (isUnanswered || this.options.hasExplicitTimeout))
-      this.#outage.inherit(shared?.getForCaller(this.startedAt))
-    // The later callers then follow in the same batch.
-    this.#queue?.admitted.resumeInOrder()
     this.#proceed(this.#now)
+    this.queue.admitted.resumeInOrder()
   }
 
   leavePlace(): void {
-    const attempt = this.#attempt
-    if (!attempt || !this.#queue) return
-    attempt.cancel()
-    this.#waitLocally(this.#queue, this.#now)
+    if (this.isWaitingLocally) return
+    this.#attempt?.cancel()
+    this.#waitForTurn()
   }
 
   handleReply(attempt: Attempt, result: AcquireResult, sentAt: LeaseInstant): void {
     if (this.options.isDetached && attempt.call.wasInterrupted) return this.#replaceResent(attempt)
-    const wasInOutage = this.#outage.current !== undefined
+    const wasInOutage = this.queue.outage.current !== undefined
     const receivedAt = this.#deps.timing.clock.now()
     this.backoff.recordReply(msBetween(sentAt, receivedAt))
-    this.#outage.recordReply(this.#now, this.#queue?.outage)
-    this.#queue?.admitted.resumeInOrder()
+    this.#progressAt = this.#now
+    this.queue.outage.recordReply(this.#progressAt)
+    this.queue.admitted.resumeInOrder()
 
     if (result.status === 'not-found')
       return this.#handleNotFound(attempt, result, wasInOutage || receivedAt < attempt.queuedUntil)
@@ -237,13 +231,11 @@ class Waiter implements AttemptOwner, QueueMember, WaitingCall, ReportedCall, Cl
     const { fencingToken, ahead } = result
     const previousToken = this.fencingToken
     attempt.stayQueued(result, sentAt)
-    if (this.#state.type === 'queued' && fencingToken === previousToken)
-      return this.#lowerPosition(ahead)
+    if (this.isQueued && fencingToken === previousToken) return this.#lowerPosition(ahead)
 
-    const now = this.#now
     this.#position = result
     this.#joinedBehind = Math.max(this.#joinedBehind, ahead)
-    this.#moveTo({ type: 'queued', attempt, since: now }, now)
+    this.#moveTo({ type: 'queued', attempt }, this.#progressAt)
     this.options.onQueued?.()
     // The first lock on a new server must look like any free lock.
     if (ahead === 0 && this.#delay?.isConfirmed === false) return
@@ -274,7 +266,7 @@ class Waiter implements AttemptOwner, QueueMember, WaitingCall, ReportedCall, Cl
     now: LeaseInstant,
   ): void {
     const { options } = this
-    if (this.#queue?.admitted.hasOvertaken(this, result.fencingToken, options.capacity)) {
+    if (this.queue.admitted.hasOvertaken(this, result.fencingToken, options.capacity)) {
       attempt.cancel()
       return this.#rejoin()
     }
@@ -298,7 +290,7 @@ class Waiter implements AttemptOwner, QueueMember, WaitingCall, ReportedCall, Cl
       void lease.release()
       return this.#handleExpiry()
     }
-    this.#queue?.recordGrant(this)
+    this.queue.recordGrant(this)
     this.#finish()
     this.#settle.resolve(lease)
   }
@@ -313,7 +305,7 @@ class Waiter implements AttemptOwner, QueueMember, WaitingCall, ReportedCall, Cl
       return this.#finishWithError(new ForceReleasedError(this.options.name))
     }
     if (result.passedOver || !isEarly) return this.#handleExpiry()
-    this.#queue?.recordDataLoss(this.#now)
+    this.queue.recordDataLoss(this.#now)
     this.#rejoin()
   }
 
@@ -330,18 +322,16 @@ class Waiter implements AttemptOwner, QueueMember, WaitingCall, ReportedCall, Cl
     const delayMs = backoff.hasSlowReplies ? backoff.getOverloadDelayMs(this.remainingMs) : 0
     this.#waited = true
     this.#moveTo({ type: 'backing-off', after: 'lost-place', until: addMs(now, delayMs) }, now)
-    if (!this.#check()) return
-    this.#queue?.admitted.recordRejoin(this, now)
-    if (delayMs <= 0) this.#resumeAfter(Promise.resolve())
+    this.queue.admitted.recordLostPlace(this, now)
+    if (this.#check() && delayMs <= 0) this.#resumeAfter(Promise.resolve())
   }
 
   /** The outcome of the `acquire` is unknown. The next attempt has a new owner token. */
   handleNoReply(attempt: Attempt, error: unknown): void {
     const { dispatcher } = this.#deps
-    const progressAt = dispatcher.getProgressAt(attempt.call)
-    if (error === undefined) dispatcher.abandon(attempt.call)
+    this.#progressAt = latest(this.#progressAt, dispatcher.getProgressAt(attempt.call))
     const isWithdrawn = attempt.withdraw()
-    this.#backOff(isWithdrawn, this.#recordFailure(error, progressAt))
+    this.#backOff(isWithdrawn, this.#recordFailure(error))
   }
 
   /**
@@ -354,7 +344,7 @@ class Waiter implements AttemptOwner, QueueMember, WaitingCall, ReportedCall, Cl
       const error = new BackendError('UNAVAILABLE', 'the connection keeps closing')
       return this.handleNoReply(attempt, error)
     }
-    this.#outage.recordProgress(this.#now)
+    this.queue.outage.recordProgress()
     this.#backOff(attempt.withdraw())
   }
 
@@ -365,7 +355,7 @@ class Waiter implements AttemptOwner, QueueMember, WaitingCall, ReportedCall, Cl
   #backOff(isWithdrawn: Promise<void>, outage?: Outage): void {
     const { dispatcher } = this.#deps
     const { queueName: name, ttlMs } = this.options
-    const cause = this.#outage.current?.cause
+    const cause = outage?.cause
     // A server whose memory is full confirms the withdrawal at once, and rejects the next attempt.
     const delayMs = this.backoff.recordNoReply()
     const isReady = Promise.all([isWithdrawn, dispatcher.recovery.sleep({ name, cause, delayMs })])
@@ -373,13 +363,11 @@ class Waiter implements AttemptOwner, QueueMember, WaitingCall, ReportedCall, Cl
     this.#moveTo({ type: 'backing-off', after: 'no-reply', until }, this.#now)
     this.#resumeAfter(isReady)
     if (outage) this.#report.recordOutage(outage)
-    if (!this.#check()) return
-    this.#queue?.admitted.recordRejoin(this, this.#now)
-    this.#report.recordRetry(delayMs, cause)
+    if (this.#check()) this.#report.recordRetry(delayMs, cause)
   }
 
   handlePollFailure(error: unknown): void {
-    this.#report.recordOutage(this.#recordFailure(error, DISTANT_PAST))
+    this.#report.recordOutage(this.#recordFailure(error))
     this.#check()
   }
 
@@ -396,7 +384,7 @@ class Waiter implements AttemptOwner, QueueMember, WaitingCall, ReportedCall, Cl
     // Only a timeout or an abort behind many other callers can be a sign of overload.
     if (this.#joinedBehind >= CROWDED_QUEUE_LENGTH && this.isContended) {
       const isAborted = this.options.signal?.aborted === true
-      if (isAborted || this.remainingMs <= 0) this.#queue?.recordGiveUp(this, isAborted)
+      if (isAborted || this.remainingMs <= 0) this.queue.recordGiveUp(this, isAborted)
     }
     this.#moveTo(DONE, NEVER)
     this.#finish()
@@ -410,7 +398,8 @@ class Waiter implements AttemptOwner, QueueMember, WaitingCall, ReportedCall, Cl
     this.#removeAbortListener?.()
     this.#allowExit()
     this.#unregister()
-    if (this.#queue) this.#deps.localQueues.remove(this.options.queueName, this)
+    this.queue.remove(this)
+    this.#deps.localQueues.deleteIfEmpty(this.options.queueName)
   }
 
   // The timer
@@ -419,10 +408,8 @@ class Waiter implements AttemptOwner, QueueMember, WaitingCall, ReportedCall, Cl
   get #wakeAt(): TimeoutInstant {
     const state = this.#state
     if (state.type === 'backing-off') return state.until
-    const isInLine = state.type === 'local' || state.type === 'queued'
-    return isInLine && this.options.waitMs > 0
-      ? getLookupDueAt(this.options.waitMs, this.callDeadline.waitEndsAt)
-      : NEVER
+    const { waitEndsAt } = this.callDeadline
+    return isInLine(state) ? getLookupDueAt(this.options.waitMs, waitEndsAt) : NEVER
   }
 
   #setTimer(at: TimeoutInstant): void {
@@ -435,35 +422,30 @@ class Waiter implements AttemptOwner, QueueMember, WaitingCall, ReportedCall, Cl
     const { dispatcher } = this.#deps
     const state = this.#state
     if (state.type === 'sending' && dispatcher.isProgressing(state.attempt.call))
-      this.#outage.recordProgress(dispatcher.getProgressAt(state.attempt.call))
+      this.queue.outage.recordProgress()
     if (!this.#check() || this.#now < this.#wakeAt) return
     if (state.type === 'backing-off') return this.resume()
     // Under overload, the look-ups of the skipped callers of many clients would saturate the server.
-    if (this.#now < this.callDeadline.waitEndsAt && !this.#queue?.isSkipped(this))
+    if (this.#now < this.callDeadline.waitEndsAt && !this.queue.isSkipped(this))
       this.lookUpHolders()
   }
 
   /** Gives up if that is due, or else sets the timer. Returns whether the caller keeps waiting. */
   #check(): boolean {
-    const state = this.#state
-    if (state === DONE) return false
+    if (this.#state === DONE) return false
     const now = this.#now
     const { at, reason } = findGiveUp(this.#deps, this, now)
     if (at > now) this.#setTimer(earliest(at, this.#wakeAt > now ? this.#wakeAt : NEVER))
-    else if (reason === 'no-reply' && state.type === 'sending')
-      this.handleNoReply(state.attempt, undefined)
     else this.fail(createGiveUpError(this.#deps, this, reason))
     return at > now
   }
 
   // Records
 
-  #recordFailure(cause: unknown, progressAt: TimeoutInstant): Outage {
-    const { dispatcher, limits } = this.#deps
-    const { timeoutDetail } = dispatcher.outage
-    const { requestTimeoutMs } = limits
-    const failure = { cause, progressAt, timeoutDetail, now: this.#now, requestTimeoutMs }
-    return this.#outage.recordFailure(failure, this.#queue?.outage)
+  /** Records a command that has failed, or has timed out if `cause` is `undefined`. */
+  #recordFailure(cause: unknown): Outage {
+    const { timeoutDetail } = this.#deps.dispatcher.outage
+    return this.queue.outage.recordFailure({ since: this.#progressAt, cause, timeoutDetail })
   }
 
   /**
@@ -482,13 +464,13 @@ class Waiter implements AttemptOwner, QueueMember, WaitingCall, ReportedCall, Cl
 
   /** A position may be an upper bound, which must not replace one that a look-up has counted. */
   #lowerPosition(ahead: number): void {
-    if (ahead < this.#position.ahead) this.#position = { ...this.#position, ahead }
+    this.#position = { ...this.#position, ahead: Math.min(ahead, this.#position.ahead) }
   }
 
   /** Reads the holders. That tells a crowded queue from a short one, and names the holder. */
   lookUpHolders(): void {
     // Without the look-up, the timeout has no jitter, and its error does not name the holder.
-    this.#queue?.lookups.readOrReuse(this.#deps, this.options).then(
+    this.queue.lookups.readOrReuse(this.#deps, this.options).then(
       (snapshot) => this.#lowerPosition(countAhead(this.#position, snapshot)),
       () => {},
     )
@@ -498,10 +480,6 @@ class Waiter implements AttemptOwner, QueueMember, WaitingCall, ReportedCall, Cl
 
   get state(): WaiterState {
     return this.#state
-  }
-
-  get queue(): LocalQueue | undefined {
-    return this.#queue
   }
 
   get firstSentAt(): TimeoutInstant | undefined {
@@ -531,22 +509,28 @@ class Waiter implements AttemptOwner, QueueMember, WaitingCall, ReportedCall, Cl
 
   /** Behind a caller whose grants expire in flight, later ones could wait forever. */
   get isOrdered(): boolean {
-    return !this.caller.isUnordered && !this.backoff.hasSlowReplies
+    return !this.backoff.hasSlowReplies
   }
 
   get isWaitingLocally(): boolean {
     return this.#state.type === 'local'
   }
 
+  get isQueued(): boolean {
+    return this.#state.type === 'queued'
+  }
+
   hasPlaceSince(time: TimeoutInstant): boolean {
-    return this.#attempt !== undefined && !this.#outage.current && this.#outage.progressAt >= time
+    const state = this.#state
+    // A repeated request may fail again, so it counts only once the server has queued it.
+    const hasRequest = state.type === 'sending' ? state.isFirst : this.isQueued
+    return hasRequest && !this.queue.outage.current && this.#progressAt >= time
   }
 
   mayBeBehind(fencingToken: number): boolean {
-    const state = this.#state
-    if (state.type === 'sending') return state.attempt.call.wasInterrupted
+    if (!this.isQueued) return this.#attempt?.call.wasInterrupted !== false
     // On etcd, concurrent readers can swap places, and then hold the lock together.
-    return state.type !== 'queued' || (this.fencingToken > fencingToken && !this.isReader)
+    return this.fencingToken > fencingToken && !this.isReader
   }
 
   get parentLock(): ParentLock | undefined {
@@ -558,7 +542,7 @@ class Waiter implements AttemptOwner, QueueMember, WaitingCall, ReportedCall, Cl
   }
 
   get ahead(): number {
-    return this.#queue?.countAhead(this) ?? this.#position.ahead
+    return this.queue.countAhead(this) ?? this.#position.ahead
   }
 
   get predecessor(): number | undefined {
@@ -570,26 +554,18 @@ class Waiter implements AttemptOwner, QueueMember, WaitingCall, ReportedCall, Cl
     return addMs(this.callDeadline.waitEndsAt, this.#overtimeMs)
   }
 
-  /** When the caller gives up unless the server replies. */
-  get replyDueAt(): TimeoutInstant {
-    const { waitMs, hasExplicitTimeout } = this.options
-    if (waitMs > 0 && hasExplicitTimeout) return this.timeoutAt
-    const since = this.#outage.current?.since ?? NEVER
-    return addMs(since, waitMs === 0 ? 0 : this.#deps.limits.requestTimeoutMs)
+  get giveUpAt(): TimeoutInstant {
+    return findGiveUp(this.#deps, this, this.#now).at
   }
 
   get remainingMs(): number {
     return msBetween(this.#now, this.timeoutAt)
   }
 
-  get outage(): Outage | undefined {
-    return this.#outage.current
-  }
-
   get isContended(): boolean {
     if (this.callDeadline.isContended) return true
     const isAnswered = this.fencingToken !== 0
-    return !isAnswered && (this.#queue?.contendedAt ?? DISTANT_PAST) >= this.startedAt
+    return !isAnswered && this.queue.contendedAt >= this.startedAt
   }
 
   get #attempt(): Attempt | undefined {

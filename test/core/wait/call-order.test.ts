@@ -119,6 +119,37 @@ test('a call whose request arrives late is not overtaken', async () => {
   await expectAllInOrder()
 })
 
+test('a lost request neither is overtaken, nor makes later calls wait for its timeout', async () => {
+  const { link, call, served } = createClient()
+  link.plan = (op, _, n) => (op === 'acquire' && n === 1 ? SILENT : undefined)
+  await call(1)
+  await call(3, { wait: 500 })
+  expect(served).toEqual([0, 1, 2, 3])
+})
+
+test('after an outage, a new call ends the hang of the first one', async () => {
+  const { time, link, call, served } = createClient()
+  link.plan = () => SILENT
+  await call(3)
+  await time.advance(11_000)
+  link.plan = () => undefined
+  await call(1, { wait: 500 })
+  expect(served).toEqual([0, 1, 2, 3])
+})
+
+test('without a wait, a call that has to rejoin still outlasts the request timeout', async () => {
+  const { time, peer, link, call, expectAllInOrder } = createClient()
+  const holder = await peer.locks.acquire('a')
+  link.plan = (op, _, n) => (op === 'acquire' && n === 1 ? SILENT : undefined)
+  await call(1, { wait: '20s' })
+  await call(1, {})
+  link.plan = (op) => (op === 'acquire' ? REFUSED : undefined)
+  await time.advance(15_000)
+  link.plan = () => undefined
+  await holder.release()
+  await expectAllInOrder()
+})
+
 test('a new call does not overtake one whose loss is still unnoticed', async () => {
   const { peer, call, loseData, expectAllInOrder } = createClient()
   await peer.locks.acquire('a')
@@ -128,14 +159,14 @@ test('a new call does not overtake one whose loss is still unnoticed', async () 
   await expectAllInOrder()
 })
 
-test('in an outage, only the first call retries', async () => {
+test('in an outage, each call is sent once, and only the first retries', async () => {
   const { time, link, call, calls, ...client } = createClient()
   const tokens = new Set<string | undefined>()
   link.plan = (op, { ownerToken }) => (op === 'acquire' && tokens.add(ownerToken), REFUSED)
   await call(30)
   await time.advance(20_000)
   expect(calls.filter(({ error }) => error)).toEqual([])
-  expect(tokens.size).toBeLessThan(5)
+  expect(tokens.size).toBeLessThan(30 + 5)
   link.plan = () => undefined
   await client.expectAllInOrder()
 })

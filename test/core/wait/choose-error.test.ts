@@ -16,6 +16,7 @@ const LOAD = {
   queuedCount: 1200,
   silentMs: 20,
   latencyMs: 1500,
+  timeoutDetail: '',
 }
 const CONTENDED = { waitedMs: 8000, isContended: true, load: LOAD }
 

@@ -66,8 +66,7 @@ export function checkAdmission(
     const prefix = `${skipped.id} was skipped for ${admitted.id}`
     if (at < getOverloadedAt(skipped))
       report(`${prefix} before timeouts had persisted in a long queue`, skipped, admitted)
-    // A client cannot know when a signal will abort.
-    if (!skipped.invoked!.hasSignal && hasMoreTime(skipped, admitted, at))
+    if (!maySkip(skipped, admitted, at))
       report(`${prefix}, which had less time left`, skipped, admitted)
     if (skipped.failed!.code === 'UNAVAILABLE')
       report(`${prefix}, and failed with UNAVAILABLE without a fault`, skipped, admitted)
@@ -181,6 +180,13 @@ function getCallerKey({ process, invoked }: Hold): string {
 
 function isGiveUp({ failed }: Hold): boolean {
   return failed?.code === 'LOCK_BUSY' || failed?.code === ABORTED
+}
+
+/** Whether an overloaded client may give a slot to a later call instead of this one. */
+export function maySkip(hold: Hold, later: Hold, at: number): boolean {
+  const { hasSignal, waitMs } = hold.invoked!
+  // A client cannot know when a signal will abort.
+  return hasSignal === true || (waitMs! < Infinity && !hasMoreTime(hold, later, at))
 }
 
 /**
