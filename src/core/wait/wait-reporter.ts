@@ -137,6 +137,14 @@ export class WaitReporter {
   }
 }
 
+/** Reports a failed call, unless its caller may retry it. */
+export function reportFailure(
+  call: Pick<ReportedCall, 'options' | 'caller' | 'waitedMs' | 'context'>,
+  error: unknown,
+): void {
+  if (!call.caller.isTentative) emitAcquireFailed(call.options, call.waitedMs, error, call.context)
+}
+
 /** Emits `holdfast:acquire-failed`, by default in the current async context. */
 export function emitAcquireFailed(
   { name, kind }: ResolvedOptions,

@@ -43,7 +43,7 @@ import type { Delay, LockDelay } from './lock-delay.ts'
 import { createRejectionError, refuseExcess, refuseOvertaking } from './refusals.ts'
 import { RetryBackoff } from './retry-backoff.ts'
 import {
-  emitAcquireFailed,
+  reportFailure,
   type ReportedCall,
   type ReporterDeps,
   WaitReporter,
@@ -74,7 +74,7 @@ export function acquire(
 ): Promise<LeaseHandle> {
   const { name, signal, waitMs } = options
   const refuse = (error: unknown): Promise<never> => {
-    if (!caller.isTentative) emitAcquireFailed(options, 0, error)
+    reportFailure({ options, caller, waitedMs: 0, context: captureContext() }, error)
     return Promise.reject(error)
   }
   if (deps.shutdown.isClosed) return deps.shutdown.rejectClosed(name).catch(refuse)
@@ -223,7 +223,7 @@ class Waiter implements AttemptOwner, QueueMember, WaitingCall, ReportedCall, Cl
     if (result.status === 'held') return this.#handleGrant(attempt, result, sentAt, receivedAt)
     if (result.status === 'waiting') return this.#handleQueued(attempt, result, sentAt)
     attempt.discard()
-    if (result.reason !== 'capacity-mismatch') this.#report.recordHolder(result.holderMetadata)
+    this.#report.recordHolder(result.holderMetadata)
     this.#finishWithError(createRejectionError(this.#deps, this.options, result))
   }
 
@@ -389,8 +389,7 @@ class Waiter implements AttemptOwner, QueueMember, WaitingCall, ReportedCall, Cl
     this.#moveTo(DONE, NEVER)
     this.#finish()
     this.#settle.reject(error)
-    if (!this.caller.isTentative)
-      emitAcquireFailed(this.options, this.waitedMs, error, this.context)
+    reportFailure(this, error)
   }
 
   #finish(): void {

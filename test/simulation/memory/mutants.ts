@@ -106,8 +106,8 @@ export const memoryMutants: readonly Mutant[] = [
     patches: [
       {
         file: 'core/wait/waiter.ts',
-        find: 'this.#attempt?.cancel()',
-        replace: 'this.#attempt?.discard()',
+        find: 'this.#attempt?.cancel()\n    this.#finishWithError',
+        replace: 'this.#attempt?.discard()\n    this.#finishWithError',
       },
     ],
     maxSeeds: 400,
