@@ -30,7 +30,7 @@ export interface HolderLookup {
   readonly at: TimeoutInstant
 }
 
-export const NO_LOOKUP: HolderLookup = { snapshot: null, at: DISTANT_PAST }
+const NO_LOOKUP: HolderLookup = { snapshot: null, at: DISTANT_PAST }
 
 /** Reads the holders of one name. Its callers share the reads, because there may be thousands. */
 export class HolderLookups {
