@@ -19,11 +19,18 @@ export interface Outage {
   readonly timeoutDetail: string
 }
 
+interface Failure {
+  readonly cause: unknown
+  readonly at: TimeoutInstant
+}
+
+const NO_FAILURE: Failure = { cause: undefined, at: DISTANT_PAST }
+
 /** Whether a connection has failed, or a command has timed out, since the client's last result. */
 export class ClientOutage {
   readonly #clock: Pick<TimerQueue<'timeout'>, 'now'>
   readonly #memoryMs: number
-  #failure: { readonly cause: unknown; readonly at: TimeoutInstant } | undefined
+  #failure = NO_FAILURE
 
   constructor(clock: Pick<TimerQueue<'timeout'>, 'now'>, requestTimeoutMs: number) {
     this.#clock = clock
@@ -34,7 +41,7 @@ export class ClientOutage {
   /** `cause` is the last connection error, or `undefined` if there were only timeouts. */
   get current(): Pick<Outage, 'cause'> | undefined {
     const failure = this.#failure
-    return failure && this.#clock.now() < addMs(failure.at, this.#memoryMs) ? failure : undefined
+    return this.#clock.now() < addMs(failure.at, this.#memoryMs) ? failure : undefined
   }
 
   /**
@@ -47,7 +54,7 @@ export class ClientOutage {
   }
 
   recordResult(): void {
-    this.#failure = undefined
+    this.#failure = NO_FAILURE
   }
 
   /** Records a connection error, or a timeout if `cause` is `undefined`. */

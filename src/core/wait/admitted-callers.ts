@@ -45,8 +45,10 @@ export class AdmittedCallers<Caller extends AdmittedCaller> {
   /** Returns whether the caller had a slot. */
   remove(caller: Caller): boolean {
     const index = this.#callers.indexOf(caller)
-    if (index >= 0) this.#callers.splice(index, 1)
-    return index >= 0
+    if (index < 0) return false
+    // Unlike `splice`, this allocates nothing.
+    this.#callers.copyWithin(index, index + 1).pop()
+    return true
   }
 
   /** Whether each earlier caller has its place on the server. */
@@ -75,7 +77,7 @@ export class AdmittedCallers<Caller extends AdmittedCaller> {
   hasOvertaken(caller: Caller, fencingToken: number, capacity: number): boolean {
     const earlier = this.#listEarlier(caller)
     // If the earlier requests were ahead, the server has granted them too, so all of them fit.
-    const weight = earlier.reduce((sum, each) => sum + each.weight, caller.weight)
+    const weight = earlier.reduce(addWeight, caller.weight)
     return weight > capacity || earlier.some((each) => each.mayBeBehind(fencingToken))
   }
 
@@ -98,6 +100,10 @@ export class AdmittedCallers<Caller extends AdmittedCaller> {
     const index = this.#callers.indexOf(caller)
     return index > 0 && caller.isOrdered ? this.#callers.slice(0, index).filter(isOrdered) : NONE
   }
+}
+
+function addWeight(sum: number, caller: AdmittedCaller): number {
+  return sum + caller.weight
 }
 
 function isOrdered(caller: AdmittedCaller): boolean {

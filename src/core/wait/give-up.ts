@@ -99,6 +99,7 @@ export function findGiveUp(deps: GiveUpDeps, call: WaitingCall, now: TimeoutInst
 
 function findEndOfWait(deps: GiveUpDeps, call: WaitingCall, now: TimeoutInstant): GiveUp {
   const { state, callDeadline, timeoutAt } = call
+  if (timeoutAt === NEVER) return KEEP_WAITING
   // A call with `wait: 0` waits for one answer, and for the end of a lock delay.
   if (call.options.waitMs === 0 && !hasLostPlace(state)) return KEEP_WAITING
   if (state.type === 'backing-off' || state.type === 'delayed')

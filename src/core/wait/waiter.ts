@@ -73,14 +73,16 @@ export function acquire(
   caller: Caller,
 ): Promise<LeaseHandle> {
   const { name, signal, waitMs } = options
-  const refuse = (error: unknown): Promise<never> => {
-    reportFailure({ options, caller, waitedMs: 0, context: captureContext() }, error)
-    return Promise.reject(error)
-  }
-  if (deps.shutdown.isClosed) return deps.shutdown.rejectClosed(name).catch(refuse)
-  if (signal?.aborted) return refuse(signal.reason)
+  if (deps.shutdown.isClosed)
+    return deps.shutdown.rejectClosed(name).catch(refuse.bind(undefined, options, caller))
+  if (signal?.aborted) return refuse(options, caller, signal.reason)
   const refusal = waitMs > 0 ? refuseExcess(deps, options) : undefined
-  return refusal ? refuse(refusal) : new Waiter(deps, options, caller).outcome
+  return refusal ? refuse(options, caller, refusal) : new Waiter(deps, options, caller).outcome
+}
+
+function refuse(options: ResolvedOptions, caller: Caller, error: unknown): Promise<never> {
+  reportFailure({ options, caller, waitedMs: 0, context: captureContext() }, error)
+  return Promise.reject(error)
 }
 
 class Waiter implements AttemptOwner, QueueMember, WaitingCall, ReportedCall, Closable {
