@@ -49,17 +49,25 @@ export class HolderLookups {
       .then((snapshot) => {
         for (const { metadata } of snapshot?.holders ?? [])
           deps.limitMonitor.checkHolder(options, metadata)
-        this.#last = { snapshot, at: deps.timing.timeouts.now() }
-        this.#onResult?.(this.#last)
+        this.record({ snapshot, at: deps.timing.timeouts.now() })
         return snapshot
       })
       .finally(() => (this.#pending = undefined)))
   }
 
+  record(lookup: HolderLookup): void {
+    this.#last = lookup
+    this.#onResult?.(lookup)
+  }
+
   /** Like `read`, but reuses a recent result, so that the reads do not grow with the callers. */
-  async readOrReuse(deps: LookupDeps, options: ResolvedOptions): Promise<QueueSnapshot | null> {
+  async readOrReuse(
+    deps: LookupDeps,
+    options: ResolvedOptions,
+    reuseMs: number = HOLDER_LOOKUP_MAX_AGE_MS,
+  ): Promise<QueueSnapshot | null> {
     // The error of a short wait must not name a holder that had left before the call.
-    const maxAgeMs = Math.min(HOLDER_LOOKUP_MAX_AGE_MS, options.waitMs / 2)
+    const maxAgeMs = Math.min(reuseMs, options.waitMs / 2)
     const isRecent = msBetween(this.#last.at, deps.timing.timeouts.now()) < maxAgeMs
     return isRecent ? this.#last.snapshot : this.read(deps, options)
   }

@@ -23,6 +23,9 @@ import type { LookupDeps } from './holder-lookup.ts'
 import type { LocalQueue } from './local-queue.ts'
 import type { WaiterState } from './waiter-state.ts'
 
+/** Longer than timeouts reuse a look-up, so that traces need no reads of their own beside those. */
+const TRACE_LOOKUP_MAX_AGE_MS = 125
+
 /** A waiting call, as far as reports need it. */
 export interface ReportedCall {
   readonly options: ResolvedOptions
@@ -72,7 +75,7 @@ export class WaitReporter {
     const { name, kind, trace } = call.options
     if (trace?.traceparent) {
       const lookUp = (): Promise<QueueSnapshot | null> =>
-        call.queue.reportLookups.readOrReuse(this.#deps, call.options)
+        call.queue.reportLookups.readOrReuse(this.#deps, call.options, TRACE_LOOKUP_MAX_AGE_MS)
       this.#blockerSampler ??= sampleBlockers(call, lookUp, trace, this.#deps.timing.timeouts)
     }
     this.watchSlowAcquire()
