@@ -101,8 +101,9 @@ test('commands for a hung shard fail fast, and a reset does not disturb the othe
     expect(await inFlight).toBeNull()
     expect(await stalled).toMatchObject({ code: 'UNAVAILABLE' })
     expect(await inspect(healthyName)).toBeNull()
-    // The hung shard may fail over, so the holders check their locks, and its releases are replayed.
-    expect(events).toContainEqual({ type: 'resync' })
+    // The hung shard may fail over, so its releases are replayed. A `resync` follows only if the
+    // driver also loses a node, which a frozen process need not cause.
+    expect(events).toContainEqual({ type: 'failover', isPartial: true })
     for (const event of events.filter(({ type }) => type !== 'resync'))
       expect(event).toEqual({ type: 'failover', isPartial: true })
   }
