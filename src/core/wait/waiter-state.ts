@@ -8,7 +8,8 @@
  * | sending           | the server queues its request                     | queued         |
  * | sending, queued   | the server grants the lock                        | done           |
  * | sending, queued   | its request gets no reply, or is lost             | backing-off    |
- * | sending, queued   | that happens to an earlier caller                 | local          |
+ * | sending, queued   | its grant has overtaken an earlier caller         | backing-off    |
+ * | any but done      | it has to rejoin in its client's order            | local          |
  * | backing-off       | the backoff ends                                  | sending, local |
  * | any but done      | it needs no place, and the lock delay is in force | delayed        |
  * | delayed           | the lock delay ends                               | sending, local |
