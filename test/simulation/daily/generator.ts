@@ -151,16 +151,23 @@ function generateRemoval(setting: Setting, firstAt: number): Step[] {
   })
 }
 
-/** Removes the job before and after an occurrence, while no replica can reach the server. */
+/**
+ * Removes the job before and after an occurrence, while no replica can reach the server. A trigger
+ * is then still pending at the first removal.
+ */
 function generateUnseenRemovals(setting: Setting): Step[] {
   const { random, features, replicas, occurrences, from } = setting
   if (!features.includes('removals') || occurrences.length === 0 || !random.chance(0.2)) return []
   const dueAt = random.pick(occurrences)
   const firstAt = Math.max(from, dueAt - drawDelayMs(random))
   const secondAt = dueAt + drawDelayMs(random)
-  const forMs = secondAt - firstAt + drawDelayMs(random)
+  const hasTrigger = features.includes('triggers') && firstAt - MINUTE_MS > from
+  const cutAt = hasTrigger ? firstAt - MINUTE_MS : firstAt
+  const forMs = secondAt - cutAt + drawDelayMs(random)
+  const trigger: Step = { kind: 'trigger', at: cutAt + 1000, process: OPERATOR }
   return [
-    ...replicas.map((process): Step => ({ kind: 'partition', at: firstAt, forMs, process })),
+    ...replicas.map((process): Step => ({ kind: 'partition', at: cutAt, forMs, process })),
+    ...(hasTrigger ? [trigger] : []),
     ...[firstAt, secondAt].map((at): Step => ({ kind: 'remove', at, process: OPERATOR })),
   ]
 }

@@ -45,7 +45,6 @@ export const dailyMutants: readonly Mutant[] = [
       },
     ],
     maxSeeds: 300,
-    firstSeed: 157,
   },
   {
     name: 'second-removal-fails',
