@@ -8,8 +8,8 @@ import { type Event, type History, requestKey, type Violation } from '../history
 
 /** The allowance for rounding, and for drift of the server's clock over one retention period. */
 const SLACK_MS = 5
-/** The 2 s of a forced release, with the padding of any server. */
-const FORCED_RETENTION_MS = 2100
+/** The 2 s of a forced release, with the padding of any server, on a clock that is 1 % slow. */
+const FORCED_RETENTION_MS = 2100 / 0.99
 
 export function leaks(history: History): Violation[] {
   const violations: Violation[] = []
