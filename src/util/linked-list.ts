@@ -23,6 +23,10 @@ export class LinkedList<T> {
     return this.#first
   }
 
+  get last(): ListNode<T> | undefined {
+    return this.#last
+  }
+
   push(value: T): ListNode<T> {
     const node: ListNode<T> = { value, previous: this.#last, next: undefined, isLinked: true }
     if (this.#last) this.#last.next = node

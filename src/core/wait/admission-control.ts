@@ -3,7 +3,8 @@
  *
  * In plain FIFO order, a slot goes to a caller that is about to give up. That caller loses to the
  * callers of less busy clients, or leaves just as it is granted the lock, which then stays idle. So
- * once callers keep giving up in a long queue while the lock changes hands, two rules apply:
+ * two rules apply once callers keep giving up, either in a long queue while the lock changes hands,
+ * or on a server that has fallen behind:
  *
  * 1. A caller needs enough time left to get through the server's queue.
  * 2. While not even a new caller has enough, the client has fewer slots. Many clients can fill the
@@ -15,6 +16,7 @@ import {
   addMs,
   DISTANT_PAST,
   earliest,
+  latest,
   msBetween,
   NEVER,
   type TimeoutInstant,
@@ -28,8 +30,11 @@ const LONG_QUEUE_LENGTH = 32
  * shares. With more, a client leaves too much of the queue to one that has no timeouts yet.
  */
 const HEADROOM = 1.25
-/** With one slot, a caller that is about to time out would block a new one until it is late too. */
-const MIN_SLOTS = 2
+/** Only a request can find out that the overload is over. */
+const MIN_SLOTS = 1
+/** A join is late if its answer takes this long, and this share of its caller's wait. */
+const LATE_JOIN_MS = 500
+const LATE_JOIN_SHARE = 1 / 4
 /**
  * What each late caller takes from the slots, so that a round of them halves the number, and what a
  * round of timely callers adds. A larger step makes the shares of many clients swing.
@@ -37,6 +42,8 @@ const MIN_SLOTS = 2
 const SLOT_STEP = 1 / 2
 /** A give-up counts for this many times its wait, which bridges the gaps in a calm client. */
 const MEMORY_IN_WAITS = 3
+/** For this many waits, a handover or a late join explains the timeouts that follow it. */
+const EVIDENCE_IN_WAITS = 2
 /** Chance rarely reverses a lead of this size, and a new kind of traffic soon does. */
 const MAX_ABORT_LEAD = 32
 
@@ -46,6 +53,10 @@ export interface Applicant {
   readonly isReader: boolean
   /** When it first sent a request. */
   readonly firstSentAt: TimeoutInstant | undefined
+  /** When the server queued it. Before that, when the server last told another caller to wait. */
+  readonly answeredAt: TimeoutInstant
+  /** The fencing token of its request, or 0 if the server has queued none. */
+  readonly fencingToken: number
   /** Reads the holders, which the queue then passes to `recordHolder`. */
   lookUpHolders(): void
 }
@@ -66,7 +77,7 @@ interface GiveUpFacts {
 
 /** What one client has learned about one name, from its first give-up until give-ups stop. */
 export class AdmissionControl {
-  /** Whether callers have been giving up for a whole wait, while the lock changed hands. */
+  /** Whether callers have been giving up for a whole wait, with evidence of overload. */
   #isActive = false
   #slots = Infinity
   readonly #patientCallers = new Set<Applicant>()
@@ -84,7 +95,15 @@ export class AdmissionControl {
   #lastGiveUpAt: TimeoutInstant = DISTANT_PAST
   #firstHandoverAt: TimeoutInstant = NEVER
   #lastHandoverAt: TimeoutInstant = DISTANT_PAST
-  #holderToken: number | undefined
+  #holder: { readonly fencingToken: number; readonly seenAt: TimeoutInstant } | undefined
+  /** When the first of the late joins since the last timely one was answered. */
+  #lateSince: TimeoutInstant = NEVER
+  /** There has been a handover or a late join since this time. */
+  #evidenceAt: TimeoutInstant = DISTANT_PAST
+
+  get isActive(): boolean {
+    return this.#isActive
+  }
 
   /** How many callers may be admitted. */
   get slots(): number {
@@ -94,6 +113,13 @@ export class AdmissionControl {
   /** Whether give-ups have stopped, so that the queue can go back to plain FIFO order. */
   isOver(now: TimeoutInstant): boolean {
     return this.#recallPatienceMs(now) < 0
+  }
+
+  /** Whether overload is known to be why callers give up. A holder that hangs ends that. */
+  isOverloaded(now: TimeoutInstant): boolean {
+    return (
+      this.#isActive && msBetween(this.#evidenceAt, now) <= EVIDENCE_IN_WAITS * this.#patienceMs
+    )
   }
 
   hasEnoughTime(caller: Applicant, now: TimeoutInstant): boolean {
@@ -119,7 +145,8 @@ export class AdmissionControl {
     const { signal, startedAt } = caller.callDeadline
     if (signal && msBetween(startedAt, now) > this.#patienceMs)
       this.#abortLead = Math.max(-MAX_ABORT_LEAD, this.#abortLead - 1)
-    this.#recordHandover(now)
+    this.#recordHandover(now, now)
+    this.#recordJoin(departure)
     this.#neededMs = getNeededMs(departure)
     if (!this.#shrinkIfLate(departure)) this.#slots += SLOT_STEP / this.#slots
   }
@@ -131,10 +158,15 @@ export class AdmissionControl {
     this.#patienceMs = Math.max(this.#recallPatienceMs(now), msBetween(startedAt, now))
     this.#lastGiveUpAt = now
     if (isAborted) this.#abortLead = Math.min(MAX_ABORT_LEAD, this.#abortLead + 1)
-    this.#isActive ||=
+    // After a mere stall, the late answers all come at once.
+    const isBehind =
+      this.#recordJoin(departure) &&
+      msBetween(this.#lateSince, caller.answeredAt) >= this.#patienceMs
+    const isQueueTooLong =
       queueLength >= LONG_QUEUE_LENGTH &&
       this.#lastHandoverAt > startedAt &&
       msBetween(this.#firstHandoverAt, now) >= this.#patienceMs
+    this.#isActive ||= isQueueTooLong || isBehind
     // Only a look-up shows the length of the queue, and tells overload from a slow holder. A caller
     // whose `wait` ends has made one already. The next abort repeats a failed look-up.
     if (!this.#isActive && isAborted) caller.lookUpHolders()
@@ -148,13 +180,25 @@ export class AdmissionControl {
 
   /** Records the fencing token of the newest holder. Its age would depend on clocks on etcd. */
   recordHolder(fencingToken: number, now: TimeoutInstant): void {
-    if (fencingToken > (this.#holderToken ?? Infinity)) this.#recordHandover(now)
-    this.#holderToken = fencingToken
+    const last = this.#holder
+    if (last && fencingToken > last.fencingToken) this.#recordHandover(last.seenAt, now)
+    this.#holder = { fencingToken, seenAt: now }
   }
 
-  #recordHandover(now: TimeoutInstant): void {
+  #recordHandover(after: TimeoutInstant, now: TimeoutInstant): void {
+    this.#evidenceAt = latest(this.#evidenceAt, after)
     this.#firstHandoverAt = earliest(this.#firstHandoverAt, now)
     this.#lastHandoverAt = now
+  }
+
+  /** Returns whether the caller has joined late. */
+  #recordJoin({ caller, now }: Departure): boolean {
+    const isLate = hasJoinedLate(caller, now)
+    if (isLate) {
+      this.#lateSince = earliest(this.#lateSince, caller.answeredAt)
+      this.#evidenceAt = latest(this.#evidenceAt, caller.answeredAt)
+    } else if (caller.fencingToken !== 0) this.#lateSince = NEVER
+    return isLate
   }
 
   /** A caller is late if even a new one like it would lack the time that it has needed. */
@@ -163,7 +207,9 @@ export class AdmissionControl {
     const isLate = getNeededMs(departure) > this.#predictPatienceMs(caller, now)
     // Readers are granted together, so fewer slots would only make their groups smaller.
     if (!this.#isActive || !isLate || caller.isReader) return false
-    this.#slots = Math.max(MIN_SLOTS, Math.min(this.#slots - SLOT_STEP, usedSlots))
+    // Like TCP after a timeout, a client starts over if the server itself cannot keep up.
+    const slots = hasJoinedLate(caller, now) ? 0 : Math.min(this.#slots - SLOT_STEP, usedSlots)
+    this.#slots = Math.max(MIN_SLOTS, slots)
     return true
   }
 
@@ -192,6 +238,13 @@ export class AdmissionControl {
   #recallPatienceMs(now: TimeoutInstant): number {
     return this.#patienceMs - msBetween(this.#lastGiveUpAt, now) / MEMORY_IN_WAITS
   }
+}
+
+/** Whether a caller has waited long for its place, on a server that still answers. */
+export function hasJoinedLate(caller: Applicant, now: TimeoutInstant): boolean {
+  const { firstSentAt = NEVER, answeredAt, callDeadline } = caller
+  const limitMs = Math.max(LATE_JOIN_MS, LATE_JOIN_SHARE * msBetween(callDeadline.startedAt, now))
+  return msBetween(firstSentAt, answeredAt) >= limitMs
 }
 
 /** Returns how much time the next caller needs, judging by how long this one has had its slot. */

@@ -170,7 +170,7 @@ function isDelayed({ lockDelay }: GiveUpDeps, { options }: WaitingCall): boolean
  */
 function isCrowded(call: WaitingCall): boolean {
   const crowd = call.options.callDeadline ? CROWDED_MULTI_LOCK_QUEUE_LENGTH : CROWDED_QUEUE_LENGTH
-  return Math.min(call.joinedBehind, countWaiters(call)) >= crowd
+  return call.queue.isOverloaded || Math.min(call.joinedBehind, countWaiters(call)) >= crowd
 }
 
 /** A lower bound for the number of waiters when `wait` ends. */
@@ -198,6 +198,7 @@ export function createGiveUpError(
     fencingToken: call.fencingToken,
     ahead: isInLine(state) ? call.ahead : undefined,
     isSkipped: queue.isSkipped(call),
+    isOverloaded: queue.isOverloaded,
     waiterCount: countWaiters(call),
     callStartedAt: callDeadline.startedAt,
     now,

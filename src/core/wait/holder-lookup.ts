@@ -11,7 +11,7 @@ import { isLongHold } from '../request/owner-info.ts'
 import { decodeOwnerInfo } from '../request/owner-metadata.ts'
 import type { Blockers } from './choose-error.ts'
 import type { LimitMonitor } from './limit-monitor.ts'
-import { describeLongHold, findWaitCause, SKIPPED_ADVICE, WAIT_ADVICE } from './wait-cause.ts'
+import { describeLongHold, describeOverload, findWaitCause, WAIT_ADVICE } from './wait-cause.ts'
 
 /** The holder is looked up this long before `wait` ends, so that the error can name it. */
 const HOLDER_LOOKUP_LEAD_MS = 500
@@ -104,6 +104,7 @@ interface BlockedCaller {
   readonly fencingToken: number
   readonly ahead: number | undefined
   readonly isSkipped: boolean
+  readonly isOverloaded: boolean
   readonly waiterCount: number
   readonly callStartedAt: TimeoutInstant
   readonly now: TimeoutInstant
@@ -119,8 +120,7 @@ export function describeBlockers(
   const others = snapshot?.holders.filter(
     ({ fencingToken }) => fencingToken !== caller.fencingToken,
   )
-  if (!others?.[0])
-    return { ahead, holder: undefined, advice: caller.isSkipped ? SKIPPED_ADVICE : undefined }
+  if (!others?.[0]) return { ahead, holder: undefined, advice: describeOverload(caller) }
   const holder = others[0]
   const owner = decodeOwnerInfo(holder.metadata)
   // The oldest and the newest hold bound the others, of which a semaphore may have thousands.

@@ -39,6 +39,11 @@ export class LocalWaiters<Waiter extends LocalWaiter> {
     return this.#places.first?.value.waiter
   }
 
+  /** The newest caller, unless it has been skipped. */
+  get lastInLine(): Waiter | undefined {
+    return this.#firstInLine && this.#places.last?.value.waiter
+  }
+
   get hasCallerInLine(): boolean {
     return this.#firstInLine !== undefined
   }

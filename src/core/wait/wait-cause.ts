@@ -10,6 +10,9 @@ const BRIEF_HOLD_SHARE = 0.1
 /** With fewer waiters, a new holder more likely means that a slow one has just left. */
 const MIN_OVERLOAD_WAITERS = 8
 
+const OVERLOAD_ADVICE =
+  'which suggests too many callers. Shorten the work, or shed load with maxWaiters: see docs/troubleshooting.md#overloaded-lock.'
+
 /** Each cause is also a status. `long-wait` means that either of the others is possible. */
 export type WaitCause = 'slow-holder' | 'overloaded' | 'long-wait'
 
@@ -17,13 +20,17 @@ export type WaitCause = 'slow-holder' | 'overloaded' | 'long-wait'
 export const WAIT_ADVICE: Readonly<Partial<Record<WaitCause, string>>> = {
   'slow-holder':
     'That holder has had the lock for most of this wait. Try again, or set a longer wait, unless its work hangs: see docs/troubleshooting.md#a-lock-is-stuck.',
-  overloaded:
-    'The queue is long, and the lock has just changed hands, which suggests too many callers. Shorten the work, or shed load with maxWaiters: see docs/troubleshooting.md#overloaded-lock.',
+  overloaded: `The queue is long, and the lock has just changed hands, ${OVERLOAD_ADVICE}`,
 }
 
-/** The advice of `LOCK_BUSY` for a skipped caller that knows nothing about the holder. */
-export const SKIPPED_ADVICE =
-  'It was skipped for callers with more time left, which suggests too many callers. Shorten the work, or shed load with maxWaiters: see docs/troubleshooting.md#overloaded-lock.'
+/** Returns the advice of `LOCK_BUSY` for a caller that knows nothing about the holder. */
+export function describeOverload(caller: {
+  readonly isSkipped: boolean
+  readonly isOverloaded: boolean
+}): string | undefined {
+  if (caller.isSkipped) return `It was skipped for callers with more time left, ${OVERLOAD_ADVICE}`
+  return caller.isOverloaded ? `Calls for it keep timing out, ${OVERLOAD_ADVICE}` : undefined
+}
 
 /** Returns the advice of `LOCK_BUSY` behind a long hold that its owner has not declared. */
 export function describeLongHold({ heldMs = 0 }: { readonly heldMs?: number }): string {

@@ -34,6 +34,7 @@ import { CallDeadline } from '../request/call-deadline.ts'
 import type { ResolvedOptions } from '../request/options.ts'
 import type { ParentLock } from '../request/owner-info.ts'
 import type { Closable, Shutdown } from '../shutdown/shutdown.ts'
+import { hasJoinedLate } from './admission-control.ts'
 import { Attempt, type AttemptDeps, type AttemptOwner } from './attempt.ts'
 import type { Caller } from './caller.ts'
 import { createGiveUpError, CROWDED_QUEUE_LENGTH, findGiveUp, type WaitingCall } from './give-up.ts'
@@ -108,6 +109,7 @@ class Waiter implements AttemptOwner, QueueMember, WaitingCall, ReportedCall, Cl
   /** When it last sent an `acquire`, or had a reply or another sign of progress. */
   #progressAt: TimeoutInstant = DISTANT_PAST
   #firstSentAt: TimeoutInstant | undefined
+  #firstQueuedAt: TimeoutInstant | undefined
   /** The place of its last request that the server has queued. */
   #position = NOT_QUEUED
   #joinedBehind: number
@@ -236,6 +238,7 @@ class Waiter implements AttemptOwner, QueueMember, WaitingCall, ReportedCall, Cl
     if (this.isQueued && fencingToken === previousToken) return this.#lowerPosition(ahead)
 
     this.#position = result
+    this.#firstQueuedAt ??= this.#progressAt
     this.#joinedBehind = Math.max(this.#joinedBehind, ahead)
     this.#moveTo({ type: 'queued', attempt }, this.#progressAt)
     this.options.onQueued?.()
@@ -383,8 +386,9 @@ class Waiter implements AttemptOwner, QueueMember, WaitingCall, ReportedCall, Cl
   }
 
   #finishWithError(error: unknown): void {
-    // Only a timeout or an abort behind many other callers can be a sign of overload.
-    if (this.#joinedBehind >= CROWDED_QUEUE_LENGTH && this.isContended) {
+    // Only a timeout or an abort behind many callers, or after a late join, can be due to overload.
+    const isInCrowd = Math.max(this.#joinedBehind, this.ahead) >= CROWDED_QUEUE_LENGTH
+    if ((isInCrowd || hasJoinedLate(this, this.#now)) && this.isContended) {
       const isAborted = this.options.signal?.aborted === true
       if (isAborted || this.remainingMs <= 0) this.queue.recordGiveUp(this, isAborted)
     }
@@ -426,9 +430,8 @@ class Waiter implements AttemptOwner, QueueMember, WaitingCall, ReportedCall, Cl
       this.queue.outage.recordProgress()
     if (!this.#check() || this.#now < this.#wakeAt) return
     if (state.type === 'backing-off') return this.resume()
-    // Under overload, the look-ups of the skipped callers of many clients would saturate the server.
-    if (this.#now < this.callDeadline.waitEndsAt && !this.queue.isSkipped(this))
-      this.lookUpHolders()
+    // Under overload, the look-ups of many clients would saturate the server.
+    if (this.#now < this.callDeadline.waitEndsAt && !this.queue.isOverloaded) this.lookUpHolders()
   }
 
   /** Gives up if that is due, or else sets the timer. Returns whether the caller keeps waiting. */
@@ -485,6 +488,10 @@ class Waiter implements AttemptOwner, QueueMember, WaitingCall, ReportedCall, Cl
 
   get firstSentAt(): TimeoutInstant | undefined {
     return this.#firstSentAt
+  }
+
+  get answeredAt(): TimeoutInstant {
+    return this.#firstQueuedAt ?? this.queue.contendedAt
   }
 
   get joinedBehind(): number {

@@ -317,6 +317,8 @@ describe('the estimates', () => {
         lockDelay: { wasUnconfirmedSince: () => false },
       }),
       firstSentAt: toInstant<'timeout'>(nowMs - slotMs),
+      answeredAt: toInstant<'timeout'>(nowMs - slotMs),
+      fencingToken: 1,
       isReader: false,
       lookUpHolders: async () => {},
     }
@@ -374,7 +376,7 @@ describe('the estimates', () => {
     expect(control.slots).toBe(32)
   })
 
-  test('late grants take the slots down to two, and timely ones add half a slot per round', () => {
+  test('late grants take the slots down to one, and timely ones add half a slot per round', () => {
     const { control } = createActiveControl(1900)
     const grant = (count: number, slotMs: number) => {
       for (let index = 0; index < count; index += 1)
@@ -382,7 +384,7 @@ describe('the estimates', () => {
       return control.slots
     }
     expect([grant(32, 1900), grant(100, 1900), grant(4, 1000), grant(1, 1000)]).toEqual([
-      16, 2, 2, 3,
+      16, 1, 2, 2,
     ])
   })
 })

@@ -4,7 +4,7 @@
  *
  * - `early-timeout`: no call fails with `LOCK_BUSY` before its `wait` has ended, whatever the faults.
  * - `admission`: without a fault, a caller is skipped only after others have given up in a long
- *   queue, and never for one with less time left. Neither a skipped caller nor one without a `wait`
+ *   queue or after late joins, and never for one with less time left. Neither a skipped caller nor one without a `wait`
  *   gets `UNAVAILABLE`.
  * - `idle-lock`: without a fault, no call gives up after it has waited beside a free lock.
  *
@@ -55,10 +55,10 @@ export function checkEarlyTimeouts({ holds }: History, cases: CaseCounter): Viol
 export function checkAdmission(
   holds: readonly Hold[],
   history: History,
+  getOverloadedAt: GetOverloadedAt,
   cases: CaseCounter,
 ): Violation[] {
   const violations: Violation[] = []
-  const getOverloadedAt = findOverloads(history)
   const report = (text: string, ...involved: readonly Hold[]): void =>
     void violations.push({ checker: 'admission', text, events: evidence(...involved) })
   for (const { skipped, admitted, at } of findSkips(holds, history)) {
@@ -136,11 +136,17 @@ function findFreeSpans(events: History['events']): Map<string, { from: number; u
   return new Map(entries)
 }
 
+/** Tells from when a call's client may skip callers of that lock. */
+export type GetOverloadedAt = (hold: Hold) => number
+
 /**
- * Returns a function that tells from when a call's client may skip callers of that lock: when two
- * of them have given up, and one of those has waited at a time when the queue was long.
+ * A client may skip callers when two of them have given up, and the second or a later one has joined
+ * late, or has waited at a time when the queue was long.
  */
-export function findOverloads({ holds }: History): (hold: Hold) => number {
+export function findOverloads(
+  { holds }: History,
+  hasJoinedLate: (hold: Hold) => boolean,
+): GetOverloadedAt {
   const all = [...holds.values()].filter(({ invoked }) => invoked?.waitMs)
   const getEnd = ({ granted, failed }: Hold): number => granted?.at ?? failed?.at ?? Infinity
   const overloadedAt = new Map<string, number>()
@@ -155,7 +161,11 @@ export function findOverloads({ holds }: History): (hold: Hold) => number {
       const first = own
         .toSorted((a, b) => getEnd(a) - getEnd(b))
         .slice(MIN_GIVE_UPS - 1)
-        .find((each) => longTimes.some((at) => each.invoked!.at <= at && at <= getEnd(each)))
+        .find(
+          (each) =>
+            hasJoinedLate(each) ||
+            longTimes.some((at) => each.invoked!.at <= at && at <= getEnd(each)),
+        )
       if (first) overloadedAt.set(key, getEnd(first))
     }
   }

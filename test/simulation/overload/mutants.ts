@@ -75,7 +75,7 @@ export const overloadMutants: readonly Mutant[] = [
   {
     name: 'idle-client-sends-nothing',
     description: 'a client whose callers all lack time never finds out that the lock is free',
-    patches: [{ file: LOCAL_QUEUE, find: 'this.admitted.all.length === 0', replace: 'false' }],
+    patches: [{ file: LOCAL_QUEUE, find: 'this.admitted.all.length > 0', replace: 'true' }],
     ...FIXED_SEEDS,
   },
   {
