@@ -1,8 +1,9 @@
+import { isTry } from '../command.ts'
 import type { Command } from '../contract.ts'
 import type { Runtime } from '../runtime/runtime.ts'
-import { findPolledWaiter } from './commands.ts'
 import type { DocumentCache } from './document-cache.ts'
 import { BASE_BACKOFF_CAP_MS, type StarvationGuard } from './starvation.ts'
+import { getEntries } from './table-state.ts'
 import { DELAY_PER_WAITER_MS, type WaiterMonitor } from './waiter-monitor.ts'
 
 /** The upper limit of every backoff. */
@@ -39,6 +40,10 @@ export class ConflictBackoff {
     return this.#conflictCount > 0 || this.#isDeferring
   }
 
+  get isWaiting(): boolean {
+    return this.#endWait !== undefined
+  }
+
   recordConflict(): void {
     this.#conflictCount += 1
   }
@@ -49,6 +54,11 @@ export class ConflictBackoff {
 
   reset(): void {
     this.#conflictCount = 0
+  }
+
+  /** Ends the current wait, unless all pending commands can wait. A crowd would end every wait. */
+  interruptFor(commands: readonly Command[]): void {
+    if (commands.some(isImpatient) || this.#hasUrgent(commands)) this.interrupt()
   }
 
   /** Cuts the current wait short. */
@@ -62,18 +72,15 @@ export class ConflictBackoff {
    */
   async wait(commands: readonly Command[]): Promise<void> {
     const { runtime, cache, waiters, starvation } = this.#options
-    const others = commands.filter(({ op }) => op !== 'acquire')
-    const isUrgent = others.some((command) => !findPolledWaiter(command, cache.table))
+    const isUrgent = this.#hasUrgent(commands)
     if (isUrgent && !this.#isDeferring && this.#conflictCount <= MAX_IMMEDIATE_RETRIES) return
     // Exponential backoff with full jitter, which adapts the write rate to what the store can
     // accept. A longer queue allows a longer backoff, because a new waiter has to wait anyway.
     const { roundTripMs, storeTimeMs, isSoleWriter } = cache.lastRead
     const isStarving = starvation.isStarving(this.#conflictCount, storeTimeMs)
-    const canWait = commands.every(
-      (command) => command.op === 'acquire' && command.request.blocking,
-    )
-    const aheadCount = canWait && !isStarving ? waiters.waitersAheadCount : 0
-    const capMs = Math.min(BASE_BACKOFF_CAP_MS + DELAY_PER_WAITER_MS * aheadCount, MAX_BACKOFF_MS)
+    const canWait = !isUrgent && !isStarving && !commands.some(isImpatient)
+    const queueLength = canWait ? getEntries(cache.table).length : 0
+    const capMs = Math.min(BASE_BACKOFF_CAP_MS + DELAY_PER_WAITER_MS * queueLength, MAX_BACKOFF_MS)
     // Urgent commands need only jitter, because clients that retry in lockstep halve the write rate.
     // But conflicts without another writer suggest stale reads, as from a lagging replica.
     const multiplier = isUrgent && !isSoleWriter ? 1 : 2
@@ -81,7 +88,28 @@ export class ConflictBackoff {
     this.#isDeferring = false
     const backoffMs = runtime.random() * Math.min(capMs, limitMs)
     const timer = runtime.after(backoffMs, () => this.interrupt(), true)
-    await new Promise<void>((resolve) => (this.#endWait = resolve))
+    const { promise, resolve } = Promise.withResolvers<void>()
+    this.#endWait = resolve
+    // A waiter of this client may be promoted meanwhile.
+    waiters.resume()
+    await promise
+    this.#endWait = undefined
     timer.cancel()
   }
+
+  /** The lock is not idle while a join is delayed, or the poll or the give-up of a waiter. */
+  #hasUrgent(commands: readonly Command[]): boolean {
+    const { cache, waiters } = this.#options
+    const waiting = getEntries(cache.table).filter((each) => waiters.isWaiting(each.fencingToken))
+    const joining = commands.flatMap((each) => (each.op === 'acquire' ? each.request : []))
+    const tokens = new Set([...waiting, ...joining].map(({ ownerToken }) => ownerToken))
+    return commands.some((each) =>
+      'ref' in each ? !tokens.has(each.ref.ownerToken) : each.op !== 'acquire',
+    )
+  }
+}
+
+/** A try has no place to wait in, and the poll of a waiter may have to answer a roll call. */
+function isImpatient(command: Command): boolean {
+  return command.op === 'renew' || isTry(command)
 }

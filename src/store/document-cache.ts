@@ -84,6 +84,8 @@ export class DocumentCache {
   #wasLastHoldContended = false
   /** When the last lease that this client was granted or has renewed expires. */
   #heldUntil = -Infinity
+  /** When this client was last told that. */
+  #grantedAt = -Infinity
 
   constructor(options: DocumentCacheOptions, name: string) {
     this.#options = options
@@ -106,7 +108,8 @@ export class DocumentCache {
 
   /** Records that this client holds the lock for `ttlMs` from now. */
   recordLease(ttlMs: number): void {
-    this.#heldUntil = Math.max(this.#heldUntil, this.#options.runtime.monotonicMs() + ttlMs)
+    this.#grantedAt = this.#options.runtime.monotonicMs()
+    this.#heldUntil = Math.max(this.#heldUntil, this.#grantedAt + ttlMs)
   }
 
   /** Makes the next write follow a read. */
@@ -185,12 +188,14 @@ export class DocumentCache {
     // the cache already shows a waiter, the read would delay that one instead.
     if (hasRelease && this.#wasLastHoldContended && getEntries(stored.table).length === 1)
       return undefined
+    // A grant lets the next caller of this client join, and the holder's release waits for that.
+    const isAfterGrant = runtime.monotonicMs() - this.#grantedAt < roundTripMs
     // A waiter's renewal usually writes nothing, so it needs a read unless a release is written.
     const isLikelyCurrent = commands.every(
       (command) =>
         !needsExactClock(command, stored.table) &&
         (hasRelease || !findPolledWaiter(command, stored.table)) &&
-        (isSoleWriter || command.op === 'renew' || command.op === 'release'),
+        (isSoleWriter || isAfterGrant || command.op === 'renew' || command.op === 'release'),
     )
     const latestMs = storeTimeMs + sinceReadMs
     if (!isLikelyCurrent || sinceReadMs > CACHE_TTL_MS || hasAnyExpiredBy(stored.table, latestMs))

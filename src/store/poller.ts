@@ -21,6 +21,8 @@ export interface PollTarget {
   readonly name: string
   /** Whether the holders or the first waiter have changed so recently that polls come early. */
   readonly isQueueMoving: boolean
+  /** Whether the next poll may show a grant, whose claim needs the whole document. */
+  readonly isNearFront: boolean
   handleSummary(update: SummaryUpdate): void
   /** Reads the whole document. */
   refresh(): Promise<unknown>
@@ -91,7 +93,9 @@ export class Poller {
     }
     const names = targets.map(({ name }) => name)
     try {
-      const summaries = await schedule(async () => requests.track(store.readSummaries!(names)))
+      const wantsDocuments = targets.some(({ isNearFront }) => isNearFront)
+      const read = async () => requests.track(store.readSummaries!(names, wantsDocuments))
+      const summaries = await schedule(read)
       for (const target of targets)
         target.handleSummary(summaries.get(target.name) ?? { summary: '' })
     } catch {

@@ -4,10 +4,10 @@ import type { ReadResult, Store } from './store.ts'
 export type PoolActivity = Pick<ConnectionActivity, 'requests'>
 
 /**
- * A longer document is not attached to its summary. Every waiting client receives the attachment,
- * so the traffic would grow with the square of the queue's length.
+ * A longer document is not attached to its summary. The first waiters receive the attachment with
+ * each poll or change, and need it only once. This is enough for about 100 requests.
  */
-export const MAX_ATTACHED_VALUE_LENGTH = 8192
+export const MAX_ATTACHED_VALUE_LENGTH = 32_768
 
 /** One version of a document, which saves a promoted waiter the read before its claim. */
 export type AttachedDocument = Pick<ReadResult, 'version' | 'value'>
@@ -28,9 +28,13 @@ export interface PooledStore extends Store {
   /**
    * Reads the summaries of many documents in one request.
    *
+   * @param wantsDocuments - Whether to attach the documents, if the store can.
    * @returns The summaries by document key. Documents that do not exist are omitted.
    */
-  readSummaries?(names: readonly string[]): Promise<ReadonlyMap<string, SummaryUpdate>>
+  readSummaries?(
+    names: readonly string[],
+    wantsDocuments?: boolean,
+  ): Promise<ReadonlyMap<string, SummaryUpdate>>
 
   /** Like `Store.watch`, but a change may come with its document. */
   watch?(name: string, onChange: ChangeListener): () => void

@@ -92,8 +92,8 @@ export class QueueDocument implements MonitoredDocument {
     this.#resent = options.mayResendWrites ? new ResentWrites(runtime) : undefined
   }
 
-  get isRunning(): boolean {
-    return this.#isRunning
+  get isInRound(): boolean {
+    return this.#isRunning && !this.#backoff.isWaiting
   }
 
   /** Whether the object can be discarded. */
@@ -108,10 +108,13 @@ export class QueueDocument implements MonitoredDocument {
       this.#pending.push({ command, origin, resolve, reject })
       // This comes before the round is scheduled, so that the successor's claim can join it.
       if (command.op === 'release') this.#waiters.wakeSuccessor(command.ref.ownerToken)
-      // The new command may be urgent.
-      this.#backoff.interrupt()
+      this.reviewBackoff()
       void this.#runRounds()
     })
+  }
+
+  reviewBackoff(): void {
+    if (this.#backoff.isWaiting) this.#backoff.interruptFor(getCommands(this.#pending))
   }
 
   refresh(): Promise<unknown> {

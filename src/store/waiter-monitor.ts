@@ -18,7 +18,7 @@ const BASE_POLL_INTERVAL_MS = 20
  */
 const EARLY_POLL_FRACTION = 1 / 4
 const MIN_POLL_INTERVAL_MS = 1
-/** How much each waiter ahead in the queue adds to a client's poll interval and to its backoff. */
+/** The least that each waiter in the queue adds to a client's poll interval and to its backoff. */
 export const DELAY_PER_WAITER_MS = 5
 /**
  * Polling slows down while a queue is idle: the interval is at least this fraction of the time
@@ -31,15 +31,17 @@ const MAX_POLL_INTERVAL_MS = CAS_CLAIM_TIMEOUT_MS / 4
  * A client watches a lock's document only if at most this many waiters are ahead of the client's
  * own first waiter. Clients further back in the queue poll instead.
  */
-const MAX_WATCH_POSITION = 20
+const MAX_WATCH_POSITION = 4
 /** The poll interval while watching, as a fallback for lost notifications. */
 const POLL_WHILE_WATCHING_MS = 3000
 
 /** The round loop, through which a monitor has the whole document read. */
 export interface MonitoredDocument {
   readonly name: string
-  /** Whether commands are being processed. */
-  readonly isRunning: boolean
+  /** Whether the document is being read or written. */
+  readonly isInRound: boolean
+  /** Ends a backoff if one of the commands that it delays has become urgent. */
+  reviewBackoff(): void
   /** Reads the document, and resolves when the monitor has been given its table. */
   refresh(): Promise<unknown>
 }
@@ -61,6 +63,10 @@ export class WaiterMonitor implements PollTarget {
   readonly #waiters = new Set<number>()
   #summary = EMPTY_SUMMARY
   #summaryChangedAt = -Infinity
+  /** `waitersAheadCount` at that change. */
+  #lastAheadCount = 0
+  /** The time in which the queue moves by one place. It falls at once, and rises slowly. */
+  #turnMs = 0
   #minPollIntervalMs = MIN_POLL_INTERVAL_MS
   /** The updates that arrived during the current round, whose read may predate them. */
   readonly #deferredUpdates: SummaryUpdate[] = []
@@ -81,17 +87,21 @@ export class WaiterMonitor implements PollTarget {
     return !this.#isClosed && this.#waiters.size > 0
   }
 
+  get isNearFront(): boolean {
+    return this.#waitersAheadCount <= 1
+  }
+
   get isQueueMoving(): boolean {
     const idleMs = this.#options.runtime.monotonicMs() - this.#summaryChangedAt
     return EARLY_POLL_FRACTION * idleMs < BASE_POLL_INTERVAL_MS
   }
 
   /**
-   * The number of waiters ahead of this client's first waiter, or of all waiters if it has none. A
-   * queue is never reordered, so this needs no read: it counts the entries of the cached queue,
-   * starting at the waiter that the latest poll showed at the front.
+   * The number of waiters ahead of this client's first waiter. A queue is never reordered, so this
+   * needs no read: it counts the entries of the cached queue, starting at the waiter that the latest
+   * poll showed at the front.
    */
-  get waitersAheadCount(): number {
+  get #waitersAheadCount(): number {
     const front = this.#summary.entries.at(-1)?.[0] ?? 0
     const own = Math.min(...this.#waiters)
     return getEntries(this.#cache.table).filter(
@@ -153,7 +163,7 @@ export class WaiterMonitor implements PollTarget {
     const summary = parseSummary(update.summary)
     const own = (summary ?? EMPTY_SUMMARY).entries.filter(([token]) => this.isWaiting(token))
     const granted = own.filter(([, isHolder]) => isHolder).map(([fencingToken]) => fencingToken)
-    if (this.#document.isRunning) {
+    if (this.#document.isInRound) {
       this.#deferredUpdates.push(update)
       // The lock is idle until the claim, which must not wait for the backoff of another command.
       return this.#wakeGrantedWaiters(granted)
@@ -198,10 +208,7 @@ export class WaiterMonitor implements PollTarget {
     this.#pollTimer?.cancel()
     if (!this.hasWaiters) {
       poller.cancel(this)
-      this.#unwatch?.()
-      this.#unwatch = undefined
-      this.#isWatchActive = false
-      return
+      return this.#stopWatching()
     }
     const poll = (): void => {
       if (this.hasWaiters) poller.requestSummary(this)
@@ -211,22 +218,29 @@ export class WaiterMonitor implements PollTarget {
       if (summary === undefined) poll()
       else this.handleSummary({ summary, document })
     }
-    const aheadCount = this.waitersAheadCount
+    const aheadCount = this.#waitersAheadCount
     // Each change notification adds load on the store and on every watching client.
     if (aheadCount <= MAX_WATCH_POSITION) this.#unwatch ??= store.watch?.(this.name, onChange)
+    else this.#stopWatching()
     const delayMs = this.#isWatchActive
       ? POLL_WHILE_WATCHING_MS
       : this.#getPollIntervalMs(aheadCount)
     const { minPollIntervalMs = 0 } = store
     this.#pollTimer = runtime.after(Math.max(delayMs, minPollIntervalMs), () => {
       // If polls are rationed, a round in flight counts as one. Its end restarts this timer.
-      if (minPollIntervalMs === 0 || !this.#document.isRunning) poll()
+      if (minPollIntervalMs === 0 || !this.#document.isInRound) poll()
     })
   }
 
   close(): void {
     this.#isClosed = true
     this.updatePolling()
+  }
+
+  #stopWatching(): void {
+    this.#unwatch?.()
+    this.#unwatch = undefined
+    this.#isWatchActive = false
   }
 
   /** Resumes normal polling after a summary that needs no read. A read might fail again. */
@@ -242,6 +256,8 @@ export class WaiterMonitor implements PollTarget {
     const baseMs = Math.max(this.#minPollIntervalMs, Math.min(earlyMs, BASE_POLL_INTERVAL_MS))
     const intervalMs = Math.max(
       baseMs + DELAY_PER_WAITER_MS * aheadCount,
+      // Each poll halves the distance to the front, so their number is logarithmic.
+      (this.#turnMs * (aheadCount - 1)) / 2,
       IDLE_POLL_FRACTION * idleMs,
     )
     // Behind the first waiter, the client's own renewals suffice to claim the lock in time.
@@ -252,7 +268,13 @@ export class WaiterMonitor implements PollTarget {
   #updateSummary(summary: QueueSummary): boolean {
     if (summary.json === this.#summary.json) return false
     this.#summary = summary
-    this.#summaryChangedAt = this.#options.runtime.monotonicMs()
+    const now = this.#options.runtime.monotonicMs()
+    const aheadCount = this.#waitersAheadCount
+    const turnMs = (now - this.#summaryChangedAt) / (this.#lastAheadCount - aheadCount)
+    if (aheadCount < this.#lastAheadCount)
+      this.#turnMs = Math.min(turnMs, 1.25 * this.#turnMs + DELAY_PER_WAITER_MS)
+    this.#summaryChangedAt = now
+    this.#lastAheadCount = aheadCount
     return true
   }
 
@@ -264,6 +286,8 @@ export class WaiterMonitor implements PollTarget {
     for (const fencingToken of fencingTokens) {
       this.#waiters.delete(fencingToken)
       this.#wake(fencingToken)
+      // Its caller may have given up, and its request now blocks the lock.
+      this.#document.reviewBackoff()
     }
   }
 

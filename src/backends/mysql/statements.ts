@@ -67,11 +67,11 @@ export const toBatchReadSql = (table: string): string => `SELECT name, version, 
 
 const ATTACHMENT_SQL = `, version, IF(LENGTH(value) <= ${MAX_ATTACHED_VALUE_LENGTH}, value, NULL) AS value`
 /** A poll of more names reads only their summaries, which keeps many idle waiters cheap. */
-const MAX_ATTACHMENTS = 4
+export const MAX_ATTACHMENTS = 4
 // Waiters poll with this query. A proxy may route it to a lagging replica, which is safe: a stale
 // result only delays a waiter.
-export const toReadSummariesSql = (table: string, nameCount: number): string =>
-  `SELECT name, summary${nameCount > MAX_ATTACHMENTS ? '' : ATTACHMENT_SQL} FROM ${table} WHERE name IN (?)`
+export const toReadSummariesSql = (table: string, hasAttachments: boolean): string =>
+  `SELECT name, summary${hasAttachments ? ATTACHMENT_SQL : ''} FROM ${table} WHERE name IN (?)`
 // `expires_at` is truncated to seconds, so a lease may last until the end of that second. The index
 // on that column covers the query and provides its order, so the server needs no hint.
 export const toUnexpiredNamesSql = (table: string): string =>

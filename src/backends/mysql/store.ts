@@ -59,6 +59,7 @@ import {
   wrapSqlToFailIfKilled,
   toDeleteExpiredSql,
   toNamesFromSql,
+  MAX_ATTACHMENTS,
   toReadSummariesSql,
   toUnexpiredNamesSql,
 } from './statements.ts'
@@ -181,9 +182,12 @@ export class MysqlStore implements PooledStore {
     }
   }
 
-  async readSummaries(names: readonly string[]): Promise<Map<string, SummaryUpdate>> {
+  async readSummaries(
+    names: readonly string[],
+    wantsDocuments = true,
+  ): Promise<Map<string, SummaryUpdate>> {
     const rows = await this.#queryWithTableCreation<RowDataPacket[]>(
-      toReadSummariesSql(this.#table, names.length),
+      toReadSummariesSql(this.#table, wantsDocuments && names.length <= MAX_ATTACHMENTS),
       [names.map((name) => Buffer.from(name))],
     )
     return new Map(
