@@ -67,7 +67,7 @@ const BUDGETS: readonly Row[] = [
     sizes: [10, 300],
     growth: 'constant',
     redis: { scripts: 1, commands: 13 },
-    etcd: { requests: 2, commits: 0, kB: 9 },
+    etcd: { requests: 2, commits: 0, kB: [9, 1.2] },
     postgres: { statements: 1, pages: 10 },
   },
   {
@@ -76,7 +76,7 @@ const BUDGETS: readonly Row[] = [
     sizes: [10, 300],
     growth: 'constant, but linear on PostgreSQL, which counts the waiters ahead',
     redis: { scripts: 1, commands: 13 },
-    etcd: { requests: 2, commits: 0, kB: 9 },
+    etcd: { requests: 2, commits: 0, kB: [9, 1.2] },
     postgres: { statements: 1, pages: [12, 22] },
   },
   {

@@ -19,8 +19,12 @@ const STREAM_IDLE_MS = 1000
 export const WATCH_RETRY_MS = 500
 
 export interface WatchHandlers {
-  /** Called when the watch becomes active, and again whenever the stream has been reopened. */
-  onCreated(): void
+  /**
+   * Called when the watch becomes active, and again whenever the stream has been reopened.
+   *
+   * @param revision - The changes after it will be reported. 0 if the server does not tell.
+   */
+  onCreated(revision: number): void
   /** Receives key changes, in revision order. */
   onEvents(events: readonly Message<'Event'>[]): void
   /** Called if the server rejects the watch permanently. */
@@ -154,7 +158,7 @@ export class Watches {
     delete watcher.rejectedOnStream
     if (created) {
       this.#backoffMs = MIN_BACKOFF_MS
-      watcher.handlers.onCreated()
+      watcher.handlers.onCreated(response.header?.revision ?? 0)
     }
     if (events.length > 0) watcher.handlers.onEvents(events)
   }

@@ -8,6 +8,15 @@ import { type EtcdQueue, parseWatchedRequest, type StoredRequest } from '../queu
 /** An empty end selects a single key. */
 const NO_RANGE_END = Buffer.alloc(0)
 
+/** In a busy queue, most waiters have had their turn after this time, and need no read. */
+const READ_DELAY_MS = 250
+
+/** The revisions at which nothing depends on a request yet, because others must go before it. */
+export interface QuietRevisions {
+  readonly from: number
+  readonly until: number
+}
+
 /** The access to one queue in etcd. */
 export interface QueueSource {
   readonly name: string
@@ -21,13 +30,21 @@ export interface QueueSource {
 export class KeyWatch {
   readonly #source: QueueSource
   readonly #onChange: (watch: KeyWatch) => void
+  readonly #quiet: QuietRevisions | undefined
   #request: StoredRequest
   #isClosed = false
   #stopWatch = (): void => {}
-  #retryTimer: Timer | undefined
+  /** For the delayed read, or for a retry. */
+  #timer: Timer | undefined
 
   /** @param onChange - Called after each write to the request, and after its deletion. */
-  constructor(source: QueueSource, request: StoredRequest, onChange: (watch: KeyWatch) => void) {
+  constructor(
+    source: QueueSource,
+    request: StoredRequest,
+    onChange: (watch: KeyWatch) => void,
+    quiet?: QuietRevisions,
+  ) {
+    this.#quiet = quiet
     this.#source = source
     this.#request = request
     this.#onChange = onChange
@@ -47,7 +64,7 @@ export class KeyWatch {
   close(): void {
     this.#isClosed = true
     this.#stopWatch()
-    this.#retryTimer?.cancel()
+    this.#timer?.cancel()
   }
 
   /**
@@ -55,13 +72,21 @@ export class KeyWatch {
    * revision would need no read, but etcd catches such watches up only every 100 ms.
    */
   #start(): void {
-    const { watches, read } = this.#source
+    const { watches, read, runtime } = this.#source
     const { key } = this.#request
     const handleRead = ({ requests: [current] }: EtcdQueue): void => this.#update(current)
+    const readKey = (): void => void read(key).then(handleRead, () => this.#scheduleRetry())
+    const onCreated = (revision: number): void => {
+      const quiet = this.#quiet
+      this.#timer?.cancel()
+      if (quiet && quiet.from <= revision && revision < quiet.until)
+        this.#timer = runtime.after(READ_DELAY_MS, readKey)
+      else readKey()
+    }
     this.#stopWatch = watches.watch(
       { key, rangeEnd: NO_RANGE_END },
       {
-        onCreated: () => void read(key).then(handleRead, () => this.#scheduleRetry()),
+        onCreated,
         onEvents: (events) => events.forEach((event) => this.#handleEvent(event)),
         onRejected: () => this.#scheduleRetry(),
       },
@@ -72,8 +97,8 @@ export class KeyWatch {
   #scheduleRetry(): void {
     if (this.#isClosed) return
     this.#stopWatch()
-    this.#retryTimer?.cancel()
-    this.#retryTimer = this.#source.runtime.after(WATCH_RETRY_MS, () => this.#start())
+    this.#timer?.cancel()
+    this.#timer = this.#source.runtime.after(WATCH_RETRY_MS, () => this.#start())
   }
 
   #handleEvent({ type, kv }: Message<'Event'>): void {

@@ -30,6 +30,8 @@ export interface WatchedRequest extends NotifiedRequest {
   keyWatch?: KeyWatch | undefined
   /** Starts the watch once the lock has been held for `HOLDER_WATCH_DELAY_MS`. */
   watchDelayTimer?: Timer
+  /** Called when the blocker of a waiter has claimed the lock. */
+  readonly prepareClaim?: (() => void) | undefined
 }
 
 type ReadQueue = (name: string, key?: Buffer) => Promise<EtcdQueue>
@@ -58,7 +60,7 @@ export class Notifications {
   /** Implements `Backend.watch`. Calls `listener` for every change to the keys of a queue. */
   watchQueue(name: string, listener: () => void): () => void {
     return this.#watches.watch(this.#layout.getQueueRange(name), {
-      onCreated: listener,
+      onCreated: () => listener(),
       onEvents: () => listener(),
       // The caller also polls, and its read reports a missing permission.
       onRejected: () => {},
@@ -82,11 +84,14 @@ export class Notifications {
   /**
    * Emits events when a waiter may be granted. Call it with each position that is read, because the
    * blocker changes when a waiter ahead gives up.
+   *
+   * @param joinedBehind - The number of requests ahead, if the waiter has only just joined.
    */
   watchWaiter(
     request: WatchedRequest,
     stored: StoredRequest,
     blocker: StoredRequest | undefined,
+    joinedBehind = 0,
   ): void {
     if (this.#isClosed) return
     const { name, keyWatch } = request
@@ -94,9 +99,11 @@ export class Notifications {
       return this.#getOrCreateCache(name).watchRequest(request)
     if (!blocker || keyWatch?.request.fencingToken === blocker.fencingToken) return
     keyWatch?.close()
-    request.keyWatch = new KeyWatch(this.#getSource(name), blocker, (watch) =>
-      this.#handleBlockerChange(request, stored, watch),
-    )
+    // A writer has to wait for all requests ahead, and the release of each takes a revision.
+    const from = stored.createRevision
+    const quiet = isExclusive(stored.record) ? { from, until: from + joinedBehind } : undefined
+    const onChange = (watch: KeyWatch): void => this.#handleBlockerChange(request, stored, watch)
+    request.keyWatch = new KeyWatch(this.#getSource(name), blocker, onChange, quiet)
   }
 
   /** Watches a new holder after a delay. Most locks are released sooner, and never need a watch. */
@@ -143,7 +150,7 @@ export class Notifications {
   ): void {
     // A holder that was released with `retainMs` stays in the queue until `retainedUntil`. The
     // waiter polls to learn how long that is.
-    if (!isClosed && blocker.record.retainedUntil === undefined) return
+    if (!isClosed && blocker.record.retainedUntil === undefined) return request.prepareClaim?.()
     if (isClosed) request.keyWatch = undefined
     // Only a writer behind the sole holder is now first. Any other waiter has to read the queue.
     if (

@@ -131,9 +131,14 @@ export class Queues {
     return this.#readOncePerTick(name, {})
   }
 
-  /** Counts the keys of a queue, and reads it if it is short. etcd sorts nothing for this. */
-  readIfShort(name: string): Promise<CountedQueue> {
-    return this.#readOncePerTick(name, { limit: SHORT_QUEUE_LENGTH })
+  /**
+   * Counts the keys of a queue, and reads it if it is short. etcd sorts nothing for this.
+   *
+   * @param lastLength - A queue that was long is only counted.
+   */
+  readIfShort(name: string, lastLength: number): Promise<CountedQueue> {
+    const isLong = lastLength > SHORT_QUEUE_LENGTH
+    return this.#readOncePerTick(name, isLong ? { countOnly: true } : { limit: SHORT_QUEUE_LENGTH })
   }
 
   /** Reads a single request, as a queue of at most one element. */
@@ -430,7 +435,7 @@ export class Queues {
 
   /** Reads a queue, or the part that `options` select. Callers in the same tick share one read. */
   #readOncePerTick(name: string, options: MessageInit<'RangeRequest'>): Promise<CountedQueue> {
-    const readId = `${options.limit} ${options.sortOrder} ${name}`
+    const readId = `${options.limit} ${options.sortOrder} ${options.countOnly} ${name}`
     const pendingRead = this.#pendingReads.get(readId)
     if (pendingRead) return pendingRead
     if (this.#pendingReads.size === 0) nextTick(() => this.#pendingReads.clear())
@@ -449,7 +454,8 @@ export class Queues {
     const response = responses[0]!.responseRange!
     const queue = await this.#decodeQueueAndDeleteExpired(name, response, header!)
     const expiredCount = response.kvs.length - queue.requests.length
-    return { ...queue, keyCount: response.count - expiredCount, isTruncated: response.more }
+    const isTruncated = response.count > response.kvs.length
+    return { ...queue, keyCount: response.count - expiredCount, isTruncated }
   }
 
   /** Returns the newest of the requests that the reads of a transaction have returned. */

@@ -18,12 +18,16 @@ export interface LocalRequest extends WatchedRequest {
   lease?: EtcdLease | undefined
   /** The unpooled lease of a write without a reply. It may last for months, so it is revoked. */
   leaseToRevoke?: EtcdLease | undefined
+  /** Whether a transaction that puts its key has been sent. */
+  mayBeWritten?: boolean
   /** 0 until the acquire transaction has been acknowledged. */
   createRevision: number
   fencingToken: number
   isHolder: boolean
   /** The number of requests ahead of a waiter when they were last counted. */
   ahead: number
+  /** The number of keys in its queue at its last poll. */
+  queueLength?: number
   /** Whether this backend has dropped the request. Only a detached holder then still has a key. */
   isEnded: boolean
   readonly isDetached: boolean

@@ -41,10 +41,11 @@ export class Positions {
     // A holder only reads its own key, because it holds the lock for as long as that key exists.
     if (local.isHolder) return this.#locate(local, await queues.readRequest(name, key))
     const [queue, own, hinted] = await Promise.all([
-      queues.readIfShort(name),
+      queues.readIfShort(name, local.queueLength ?? local.ahead + 1),
       queues.readRequest(name, key),
       hint && queues.readRequest(name, hint.key),
     ])
+    local.queueLength = queue.keyCount
     if (!queue.isTruncated) return this.#locate(local, queue)
     const stored = findOwnedRequest(local, own.requests)
     if (!stored) return undefined

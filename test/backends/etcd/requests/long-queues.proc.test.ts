@@ -85,9 +85,30 @@ test.each([
   await vi.waitFor(async () => {
     own.takeRangeReads()
     expect(await own.renew(request, TTL_MS)).toMatchObject({ ahead: QUEUE_LENGTH })
-    const reads = own.takeRangeReads().map(({ limit, sortOrder }) => ({ limit, sortOrder }))
-    expect(reads).toEqual([{ limit: 16, sortOrder: undefined }])
+    const reads = own.takeRangeReads().map(({ countOnly, sortOrder }) => ({ countOnly, sortOrder }))
+    expect(reads).toEqual([{ countOnly: true, sortOrder: undefined }])
   }, 10_000)
+})
+
+test('a poll counts its position again once the queue is short', async () => {
+  const { others, own, ahead, request } = await queueBehindOthers('lock:shrinks', WRITER)
+  for (const each of ahead.slice(3)) await others.release(each)
+  await others.acquire(createRequest(request.name))
+  await own.renew(request, TTL_MS)
+  expect(await own.renew(request, TTL_MS)).toMatchObject({ status: 'waiting', ahead: 3 })
+})
+
+test('a join that is cancelled before it was sent costs no write', async () => {
+  const { own } = await queueBehindOthers('lock:unsent', WRITER)
+  const [first, second] = [createRequest('lock:unsent'), createRequest('lock:unsent')]
+  own.calls.mockClear()
+  const joins = [own.acquire(first), own.acquire(second)]
+  expect(await own.release(second)).toBe(false)
+  expect(await Promise.all(joins)).toMatchObject([{ status: 'waiting' }, { status: 'rejected' }])
+  const writes = own.calls.mock.calls
+    .flatMap(([, [request]]) => (request as MessageInit<'TxnRequest'>).success ?? [])
+    .filter(({ requestRange }) => !requestRange)
+  expect(writes).toEqual([{ requestPut: expect.anything() }])
 })
 
 test.each([
