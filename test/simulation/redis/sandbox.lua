@@ -105,6 +105,10 @@ end
 
 local reply = runScript(input.keys, input.args)
 local inspection = hasWritten and input.inspectArgs and runScript(input.keys, input.inspectArgs)[1]
+-- A script that carries a check of the server returns the replies as its first element.
+if inspection and input.info then
+  inspection = inspection[1]
+end
 -- The head, the order and the requests. Tombstones have their own lifetime.
 local keysExpireAt = 2 ^ 53
 for index = 1, inspection and 3 or 0 do

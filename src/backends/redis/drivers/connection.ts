@@ -16,6 +16,11 @@ import type { BackendError } from '../../../errors/errors.ts'
 export interface Script {
   readonly source: string
   readonly sha?: string
+  /**
+   * Whether a check of the server may be added to it. That makes it another script, which later ones
+   * overtake if the server has not cached it.
+   */
+  readonly mayCarryCheck?: boolean
 }
 
 export function createScript(source: string): Script {

@@ -155,7 +155,7 @@ export class BatchSender {
   #callScript(
     name: string,
     batch: readonly PendingCommand[],
-    script = this.#scripts.standard,
+    script = batch.every(isRoutine) ? this.#scripts.routine : this.#scripts.standard,
   ): void {
     const args = [String(toMicros(this.#localClocks.wallMs()))]
     for (const { command } of batch) args.push(getOwnerToken(command), this.#encodeCommand(command))
@@ -168,7 +168,7 @@ export class BatchSender {
         const error = toRedisBackendError(cause)
         // At `maxmemory`, no command was applied. All but `acquire` can still succeed with the
         // `allowOom` variant of the script.
-        const isOutOfMemory = error.code === 'STORE_FULL' && script === this.#scripts.standard
+        const isOutOfMemory = error.code === 'STORE_FULL' && script !== this.#scripts.allowOom
         const retryable = isOutOfMemory
           ? batch.filter(({ command }) => command.op !== 'acquire')
           : []
@@ -186,6 +186,10 @@ export class BatchSender {
       reject(error)
     }
   }
+}
+
+function isRoutine({ command: { op } }: PendingCommand): boolean {
+  return op === 'renew' || op === 'inspect'
 }
 
 function getOwnerToken(command: Command): string {

@@ -11,6 +11,8 @@ export const QUEUE_LUA_SOURCE: string = fileContents.replaceAll(/^\s*(?:--.*)?\n
 
 export interface ScriptVariants {
   readonly standard: Script
+  /** The same script, for renewals and reads. They are all that an idle client sends. */
+  readonly routine: Script
   /** The variant for renewals, releases and other commands that must work at `maxmemory`. */
   readonly allowOom: Script
 }
@@ -26,7 +28,9 @@ export interface ScriptVariants {
 export const OOM_BYPASS_LUA: string = `redis.pcall('DEL', KEYS[1] .. ':none')`
 
 export function createScriptVariants(source: string): ScriptVariants {
-  return { standard: createScript(source), allowOom: createScript(`${OOM_BYPASS_LUA}\n${source}`) }
+  const standard = createScript(source)
+  const allowOom = createScript(`${OOM_BYPASS_LUA}\n${source}`)
+  return { standard, routine: { ...standard, mayCarryCheck: true }, allowOom }
 }
 
 export const SCRIPTS: ScriptVariants = createScriptVariants(QUEUE_LUA_SOURCE)

@@ -1,6 +1,6 @@
 /**
  * Holds back the replies of a server until it has been checked. The check follows a script on the
- * same socket, so it costs no round trip and needs no timer.
+ * same socket, so it costs no round trip and needs no timer. If it can, it is part of that script.
  *
  * A connection can outlive what was checked: a replica is promoted, a primary is demoted, a proxy
  * switches to another server, or a cluster client reconnects to a node by itself. So the check is
@@ -52,7 +52,7 @@ export class ServerChecks {
 
   /** Checks a server ahead of its first script. */
   async checkNow(key: string): Promise<void> {
-    await this.#startCheck(this.#getState(key), key, false).result
+    await this.#startCheck(this.#getState(key), this.#getShard(key), false).result
   }
 
   /** Makes each server wait for a new check, which includes the scripts in flight. */
@@ -63,8 +63,13 @@ export class ServerChecks {
   readonly run: Connection['run'] = (script, keys, args, onSent) => {
     const key = keys[0] ?? ''
     const state = this.#getState(key)
-    const reply = this.#connection.run(script, keys, args, onSent)
-    const check = this.#findRecentCheck(state) ?? this.#startCheck(state, key, false)
+    let check = this.#findRecentCheck(state)
+    const shard = check ? undefined : this.#getShard(key)
+    const carried = shard?.canReadInfoWith(script)
+      ? shard.readInfoWith(script, keys, args, onSent)
+      : undefined
+    const reply = carried?.reply ?? this.#connection.run(script, keys, args, onSent)
+    check ??= this.#startCheck(state, shard!, false, carried?.info)
     return reply.then(
       (result) => {
         // A cluster client may have sent the script to another node.
@@ -82,7 +87,8 @@ export class ServerChecks {
   async #awaitCheck(check: Check | undefined, key: string): Promise<void> {
     if (await check?.result) return
     const state = this.#getState(key)
-    await (this.#findRecentCheck(state) ?? this.#startCheck(state, key, true)).result
+    await (this.#findRecentCheck(state) ?? this.#startCheck(state, this.#getShard(key), true))
+      .result
   }
 
   #findRecentCheck({ latestCheck }: ServerState): Check | undefined {
@@ -90,10 +96,22 @@ export class ServerChecks {
     return isRecent ? latestCheck : undefined
   }
 
-  #startCheck(state: ServerState, key: string, isLastTry: boolean): Check {
-    const shard = new Shard(this.#connection, key, this.#namespace)
+  #getShard(key: string): Shard {
+    return new Shard(this.#connection, key, this.#namespace)
+  }
+
+  #startCheck(
+    state: ServerState,
+    shard: Shard,
+    isLastTry: boolean,
+    info = shard.readInfo(),
+  ): Check {
     const validUntil = this.#clocks.monotonicMs() + CHECK_INTERVAL_MS
-    const check = { validUntil, result: this.#checkServer(shard, isLastTry), hasPassed: false }
+    const check = {
+      validUntil,
+      result: this.#checkServer(shard, info, isLastTry),
+      hasPassed: false,
+    }
     const settle = (hasPassed: boolean): void => {
       check.hasPassed = hasPassed
       if (!hasPassed) this.#states.delete(shard.address)
@@ -107,10 +125,14 @@ export class ServerChecks {
    * @param isLastTry - Set if the server has just run a script, so that it is ready.
    * @returns Whether the result holds until the next check. A replica may be promoted at any time.
    */
-  async #checkServer(shard: Shard, isLastTry: boolean): Promise<boolean> {
+  async #checkServer(
+    shard: Shard,
+    reading: Promise<ServerInfo>,
+    isLastTry: boolean,
+  ): Promise<boolean> {
     let info: ServerInfo
     try {
-      info = await shard.readInfo()
+      info = await reading
     } catch (error) {
       if (isLastTry && !isErrorReply(error)) throw error
       // Locks work without the permission to run INFO, and `doctor` reports what that hides.

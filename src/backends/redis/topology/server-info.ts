@@ -1,7 +1,12 @@
 /** Reads what a server says about itself, and the marker of its last restart or promotion. */
 
 import { getErrorMessage } from '../../../errors/error-info.ts'
-import type { Connection, Script } from '../drivers/connection.ts'
+import {
+  type Connection,
+  createScript,
+  type RunScript,
+  type Script,
+} from '../drivers/connection.ts'
 import { isRefusal } from '../errors.ts'
 import { getHashSlot } from '../queue/keys.ts'
 import { OOM_BYPASS_LUA } from '../queue/script.ts'
@@ -23,6 +28,22 @@ for _, section in ipairs({ 'server', 'replication', 'memory', 'persistence' }) d
   info = info .. redis.call('INFO', section)
 end
 ${READ_MARKER_LUA}`,
+}
+
+/** The scripts that end with `READ_SCRIPT`, by the script that they begin with. */
+const carriers = new WeakMap<Script, Script>()
+
+/** Its last argument is the marker's key. A refused read must not fail a script that has written. */
+function createCarrier({ source }: Script): Script {
+  return createScript(`local markerKey = table.remove(ARGV)
+local reply = (function()
+${source}
+end)()
+if type(reply) == 'table' and reply.err then return reply end
+local isRead, read = pcall(function(ARGV)
+${READ_SCRIPT.source}
+end, { markerKey })
+return { reply, isRead and read }`)
 }
 
 type ReadReply = [info: string, time: [string, string], marker: string, markerError?: string]
@@ -47,6 +68,8 @@ redis.call('PSETEX', key, '${MARKER_TTL_MS}', ARGV[2])
 return ARGV[2]`,
 }
 
+/** The connections on which `INFO` has worked in the last script that called it. */
+const hasInfoInScript = new WeakSet<Connection>()
 /** The connections on which only the command `INFO` has worked, as on Redis Cloud. */
 const needsInfoCommand = new WeakSet<Connection>()
 /** The cluster connections on which a script must have a key, as on ElastiCache Serverless. */
@@ -61,6 +84,11 @@ export interface ServerInfo {
   readonly marker: string
   /** Why the marker could not be read. */
   readonly markerError: string | undefined
+}
+
+function toServerInfo([text, [seconds, micros], marker, markerError]: ReadReply): ServerInfo {
+  const nowMs = Number(seconds) * 1000 + Math.floor(Number(micros) / 1000)
+  return { text, nowMs, marker, markerError }
 }
 
 /** Returns the value of one field of `INFO`. */
@@ -111,13 +139,39 @@ export class Shard {
       needsInfoCommand.delete(connection)
     }
     try {
-      return await this.#read(READ_SCRIPT)
+      const info = await this.#read(READ_SCRIPT)
+      hasInfoInScript.add(connection)
+      return info
     } catch (error) {
+      hasInfoInScript.delete(connection)
       const text = isRefusal(error) ? await connection.sendInfo?.(address) : undefined
       if (text === undefined) throw error
       const rest = await this.#read(READ_WITHOUT_INFO_SCRIPT)
       needsInfoCommand.add(connection)
       return { ...rest, text }
+    }
+  }
+
+  /** A cluster could redirect the script to another node, whose answer would look like a restart. */
+  canReadInfoWith({ mayCarryCheck = false }: Script): boolean {
+    return mayCarryCheck && !this.connection.runOnNode && hasInfoInScript.has(this.connection)
+  }
+
+  /** Runs a script and `readInfo` as one request. */
+  readInfoWith(...[script, keys, args, onSent]: Parameters<RunScript>): {
+    readonly reply: Promise<unknown>
+    readonly info: Promise<ServerInfo>
+  } {
+    const carrier = carriers.get(script) ?? createCarrier(script)
+    carriers.set(script, carrier)
+    const replies = this.connection.run(carrier, keys, [...args, this.#findMarkerKey()], onSent)
+    const both = replies as Promise<[reply: unknown, read: ReadReply | null]>
+    return {
+      reply: both.then(([reply]) => reply),
+      info: both.then(
+        ([, read]) => (read ? toServerInfo(read) : this.readInfo()),
+        () => this.readInfo(),
+      ),
     }
   }
 
@@ -135,9 +189,7 @@ export class Shard {
       needsKey.add(connection)
       return read()
     })
-    const [text, [seconds, micros], marker, markerError] = reply as ReadReply
-    const nowMs = Number(seconds) * 1000 + Math.floor(Number(micros) / 1000)
-    return { text, nowMs, marker, markerError }
+    return toServerInfo(reply as ReadReply)
   }
 
   #run(script: Script, ...args: string[]): Promise<unknown> {
