@@ -8,6 +8,7 @@
 
 import type { CaseCounter } from '../exemptions.ts'
 import {
+  type Event,
   evidence,
   type History,
   type Hold,
@@ -55,6 +56,11 @@ export function grace(history: History, options: GraceOptions, cases: CaseCounte
   return [...overlaps, ...earlyRemovals]
 }
 
+/** Whether the server's clock jumps forward. */
+function isJump(event: Event): boolean {
+  return event.kind === 'fault' && /^clock jumps by \d/.test(event.description)
+}
+
 /** Returns the time after `maxHold` in which a hold must keep other holders out. */
 function findGracePeriod(
   history: History,
@@ -68,18 +74,18 @@ function findGracePeriod(
   // A grant leaves at least half of the TTL.
   const mayExpireAt =
     invoked.at >= timedFrom ? Infinity : invoked.at + (granted.initialTtlMs ?? 0) / 2
-  const retained = hasClientTimedRetention
-    ? history.events.find(
-        (event) => event.kind === 'retained' && requestKey(event) === requestKey(granted),
-      )
-    : undefined
+  const retained = history.events.find(
+    (event) => event.kind === 'retained' && requestKey(event) === requestKey(granted),
+  )
+  // The server times the end of the grace, from the start of the retention.
+  const jump = retained && history.events.find((event) => event.at >= retained.at && isJump(event))
   const until =
     Math.min(
       from + graceMs * MIN_CLOCK_RATE,
       released?.at ?? Infinity,
       history.crashes.get(hold.process)?.at ?? Infinity,
       mayExpireAt,
-      retained?.at ?? Infinity,
+      (hasClientTimedRetention ? retained : jump)?.at ?? Infinity,
     ) - SLACK_MS
   const isSkipped = cases.skips('grace', {
     expiry: mayExpireAt <= from,
