@@ -4,12 +4,12 @@
  * `npm run bench -- growth [PART …] [SERVER …] [--quick] [--write] [--simulated]`
  *
  * - `goodput`: the calls that one lock serves at 2, 6 and 12 times its capacity, and how evenly
- *   its replicas share them, beside `maxWaiters` and the first release. Needs Go and git's history.
+ *   its replicas share them, beside `maxWaiters` and old clients. Needs Go and git's history.
  * - `clients`, `waiters`, `permits`, `held`: the server's CPU time and the rate of one busy lock,
  *   as the number of clients, waiters, permits or held locks grows.
  *
  * The default is every part on redis, etcd, postgres, mysql and mongodb, which takes about
- * 45 minutes, 33 of them for `goodput`. The benchmark runs on Linux, and starts the servers itself.
+ * 50 minutes, 36 of them for `goodput`. The benchmark runs on Linux, and starts the servers itself.
  * `npm run servers` installs them.
  *
  * `--quick` measures one short point of each line, which only shows that it works. `--write`
@@ -18,6 +18,7 @@
  */
 
 import { join } from 'node:path'
+import { BASELINE_COMMIT } from '../../test/harness/baseline.ts'
 import { parseScriptArgs } from '../../test/harness/processes/parse-script-args.ts'
 import { installPackages } from '../../tools/packages.mjs'
 import {
@@ -37,6 +38,7 @@ import { PARTS } from './dimensions.ts'
 import { measureGoodput } from './goodput.ts'
 import { formatGrowthTable, writeGrowthPage } from './page.ts'
 import type { GrowthResult } from './results.ts'
+import { LOADS, planRuns } from './scenarios.ts'
 import { formatSimulatedGoodput } from './simulated.ts'
 
 const SERVERS = ['redis', 'etcd', 'postgres', 'mysql', 'mongodb'] as const
@@ -65,18 +67,19 @@ export async function runGrowth(args: string[]): Promise<number> {
   exitOnSignals()
   await installPackages('peers')
   const releaseFolder = join(home, 'release')
-  if (parts.includes('goodput')) checkOutRelease(releaseFolder)
+  if (parts.includes('goodput')) checkOutRelease(releaseFolder, BASELINE_COMMIT)
   const steps = parts.flatMap((part) => groups.map((group) => ({ part, group })))
   let exitCode = 0
   for (const [index, { part, group }] of steps.entries())
     try {
       const seconds = Math.round(process.uptime())
       console.error(`${part} on ${group} (${index + 1} of ${steps.length}, after ${seconds} s)`)
+      const runs = planRuns(group).filter(({ load }) => !options.quick || load === LOADS.at(-1))
       const result: GrowthResult =
         part === 'goodput'
           ? {
               group,
-              goodput: await measureGoodput(group, { isQuick: options.quick, releaseFolder }),
+              goodput: await measureGoodput(group, runs, { isQuick: options.quick, releaseFolder }),
             }
           : { group, [part]: await measureCost(group, part, options.quick) }
       if (!options.quick) console.log(`${formatGrowthTable([result], part)}\n`)

@@ -10,15 +10,14 @@ import { bounded } from '../lib/rounds.ts'
 import { MACHINE, withServers, type Workers } from '../lib/servers.ts'
 import type { Location, LockerOptions } from '../peers/shared/speed.ts'
 import { planArrivals } from '../service/workload.ts'
-import { ReplicaPool } from './replica-pool.ts'
-import type { ReplicasSetup } from './replicas.ts'
+import { type FleetSetup, ReplicaPool } from './replica-pool.ts'
 import {
   type GoodputFigures,
   type GoodputPoint,
   type GoodputSweep,
   summarizeGoodput,
 } from './results.ts'
-import { DEADLINE_MS, LAYOUTS, LOADS, planRuns, type Run } from './scenarios.ts'
+import { DEADLINE_MS, type Layout, LAYOUTS, type Run } from './scenarios.ts'
 import type { OfferOutcomes } from './workload.ts'
 
 const LATENCY_US = 5000
@@ -33,7 +32,7 @@ const QUICK = { settleMs: 0, windowMs: 500 }
 
 export interface GoodputOptions {
   readonly isQuick: boolean
-  /** Where the first release is checked out. */
+  /** Where `BASELINE_COMMIT` is checked out. */
   readonly releaseFolder: string
 }
 
@@ -57,7 +56,11 @@ interface Report {
 }
 
 /** Reports each point on stderr. Requires Go. */
-export function measureGoodput(group: Group, options: GoodputOptions): Promise<GoodputSweep> {
+export function measureGoodput(
+  group: Group,
+  runs: readonly Run[],
+  options: GoodputOptions,
+): Promise<GoodputSweep> {
   return withServers(group, async ({ location: direct }) => {
     const latency = await getLatency(LATENCY_US)
     const proxies = await Promise.all(direct.ports.map((port) => latency.startProxy(port)))
@@ -66,7 +69,6 @@ export function measureGoodput(group: Group, options: GoodputOptions): Promise<G
     try {
       const capacity = await measureCapacity(setting)
       console.error(`  the capacity is ${capacity} calls/s`)
-      const runs = planRuns(group).filter(({ load }) => !options.isQuick || load === LOADS.at(-1))
       const points: GoodputPoint[] = []
       for (const run of runs) points.push(await measurePoint(run, setting, capacity))
       return { machine: MACHINE, capacity, points }
@@ -102,7 +104,7 @@ function measureCapacity({ group, location, pool, isQuick }: Setting): Promise<n
 async function measurePoint(run: Run, setting: Setting, capacity: number): Promise<GoodputPoint> {
   const { variant, layout, givesUpBy, load } = run
   const { pool, isQuick } = setting
-  const { settleMs, windowMs } = isQuick ? QUICK : { ...variant, ...LAYOUTS[layout] }
+  const { settleMs, windowMs } = isQuick ? QUICK : { ...LAYOUTS[layout], ...variant }
   const durationMs = settleMs + windowMs
   const arrivals = planArrivals({ load: load * capacity, names: 1, windowMs: durationMs, seed: 1 })
   const traffic: Traffic = {
@@ -134,14 +136,15 @@ async function measurePoint(run: Run, setting: Setting, capacity: number): Promi
   return { ...point, figures }
 }
 
-function getSetup({ variant: { library }, layout }: Run, setting: Setting): ReplicasSetup {
+function getSetup({ variant: { library }, layout }: Run, setting: Setting): FleetSetup {
   const { group, location, releaseFolder } = setting
-  const holdfastModule = library === 'release' ? getReleaseModule(releaseFolder) : undefined
+  const { turns, oldShare }: Layout = LAYOUTS[layout]
   return {
     group,
     library: library === 'redis-semaphore' ? library : `${group}:`,
-    location: { ...location, holdfastModule },
-    count: new Set(LAYOUTS[layout].turns).size,
+    location,
+    count: new Set(turns).size,
+    old: oldShare ? { share: oldShare, module: getReleaseModule(releaseFolder) } : undefined,
   }
 }
 

@@ -15,7 +15,7 @@ import { TITLES } from '../lib/plot.ts'
 import { type CostPart, DIMENSIONS, type Part, PARTS } from './dimensions.ts'
 import { describePlot, drawGrowthPlot } from './plot.ts'
 import type { CostPoint, GoodputPoint, GrowthResult } from './results.ts'
-import { LOADS, SCENARIOS, VARIANTS } from './scenarios.ts'
+import { LOADS, OTHER_FLEETS, OTHER_FLEETS_LOAD, SCENARIOS, VARIANTS } from './scenarios.ts'
 
 const ROOT = new URL('../../', import.meta.url)
 const DETAILS_PAGE = 'bench/growth/README.md'
@@ -55,7 +55,9 @@ export function formatGrowthSection(results: readonly GrowthResult[], part: Part
 }
 
 export function formatGrowthTable(results: readonly GrowthResult[], part: Part): string {
-  return part === 'goodput' ? formatGoodputTable(results) : formatCostTable(results, part)
+  if (part !== 'goodput') return formatCostTable(results, part)
+  const title = `Other fleets, at ${OTHER_FLEETS_LOAD} times the capacity, with the defaults and \`wait\`:`
+  return [formatGoodputTable(results), title, formatOtherFleets(results)].join('\n\n')
 }
 
 /** Has a row for each variant on each server, and a column for each scenario. */
@@ -78,10 +80,21 @@ function formatGoodputTable(results: readonly GrowthResult[]): string {
   return [formatHead(columns), ...rows].join('\n')
 }
 
+function formatOtherFleets(results: readonly GrowthResult[]): string {
+  const rows = results.map(({ group, goodput }) => {
+    const cells = OTHER_FLEETS.map((layout) => {
+      const points = (goodput?.points ?? []).filter((point) => point.layout === layout)
+      return formatGoodputCell(points, [OTHER_FLEETS_LOAD])
+    })
+    return formatRow([TITLES[group], ...cells])
+  })
+  return [formatHead([...OTHER_FLEETS]), ...rows].join('\n')
+}
+
 /** Shows the goodput at each load, and under it the worst share and wait of those loads. */
-function formatGoodputCell(points: readonly GoodputPoint[]): string {
+function formatGoodputCell(points: readonly GoodputPoint[], loads = LOADS): string {
   if (points.length === 0) return '–'
-  const goodputs = LOADS.map((load) => {
+  const goodputs = loads.map((load) => {
     const point = points.find((each) => each.load === load)
     if (!point) return '–'
     return point.figures ? `${point.figures.goodputPercent}%` : '**no result**'

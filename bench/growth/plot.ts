@@ -4,10 +4,10 @@ import { type Axis, drawLinePlot, getLinearAxis, type Line } from '../lib/line-p
 import { TITLES } from '../lib/plot.ts'
 import { type CostPart, DIMENSIONS, type Part } from './dimensions.ts'
 import type { CostPoint, GoodputPoint, GrowthResult } from './results.ts'
-import { LOADS, VARIANTS } from './scenarios.ts'
+import { LOADS, SCENARIOS, VARIANTS } from './scenarios.ts'
 
-/** For the defaults, `maxWaiters` and the first release. redis-semaphore is only in the table. */
-const GOODPUT_STYLES = ['holdfast', 'second-peer', 'peer'] as const
+/** For the defaults and `maxWaiters`. redis-semaphore is only in the table. */
+const GOODPUT_STYLES = ['holdfast', 'second-peer'] as const
 const PERCENT_AXIS: Axis = { ticks: [0, 50, 100], toFraction: (percent) => percent / 125 }
 
 /** The worst figures of all scenarios at one load. */
@@ -33,7 +33,10 @@ function drawGoodputPlot(results: readonly GrowthResult[]): string {
     title: TITLES[group],
     lines: GOODPUT_STYLES.flatMap((style, index) => {
       const { name, loads } = VARIANTS[index]!
-      const points = (goodput?.points ?? []).filter(({ variant }) => variant === name)
+      const points = (goodput?.points ?? []).filter(
+        ({ variant, layout }) =>
+          variant === name && SCENARIOS.some((each) => each.layout === layout),
+      )
       if (points.length === 0) return []
       const worstCases = loads.map((load) => getWorstCase(points, load))
       return { label: name.replaceAll('`', ''), style, points: worstCases }

@@ -12,6 +12,11 @@ const PROCESSES = 2
 const CONNECT_LIMIT_MS = 30_000
 const DISCONNECT_LIMIT_MS = 2000
 
+export interface FleetSetup extends ReplicasSetup {
+  /** The share of the processes that import another version of holdfast. */
+  readonly old?: { readonly share: number; readonly module: string } | undefined
+}
+
 /** Keeps the processes of each library, because new ones take seconds to start and to warm up. */
 export class ReplicaPool {
   readonly #idle = new Map<string, Workers>()
@@ -20,17 +25,20 @@ export class ReplicaPool {
    * Connects new clients, calls `use`, and closes the clients without a drain. If that takes long,
    * it kills their processes. Either way, no backlog reaches the next measurement.
    */
-  async run<T>(setup: ReplicasSetup, use: (processes: Workers) => Promise<T>): Promise<T> {
-    const key = setup.location.holdfastModule ?? setup.library
+  async run<T>({ old, ...setup }: FleetSetup, use: (processes: Workers) => Promise<T>): Promise<T> {
+    const key = setup.library
     const processes = this.#idle.get(key) ?? (await startProcesses())
     this.#idle.delete(key)
-    const callAll = (job: string, argument?: unknown): Promise<unknown> =>
-      Promise.all(processes.map((each) => each.call(job, argument)))
+    const connect = (process: Worker, index: number): Promise<unknown> => {
+      const holdfastModule = old && index < old.share * PROCESSES ? old.module : undefined
+      const location = { ...setup.location, holdfastModule }
+      return process.call('connect', { ...setup, location, count: setup.count / PROCESSES })
+    }
     try {
-      const count = setup.count / PROCESSES
-      await bounded(callAll('connect', { ...setup, count }), CONNECT_LIMIT_MS)
+      await bounded(Promise.all(processes.map(connect)), CONNECT_LIMIT_MS)
       const result = await use(processes)
-      await bounded(callAll('disconnect'), DISCONNECT_LIMIT_MS).then(
+      const disconnected = Promise.all(processes.map((each) => each.call('disconnect')))
+      await bounded(disconnected, DISCONNECT_LIMIT_MS).then(
         () => this.#idle.set(key, processes),
         // The result is already in, and the processes are killed below.
         () => {},

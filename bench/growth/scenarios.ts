@@ -1,7 +1,6 @@
 /** The overloads that the goodput benchmark measures, and the contestants in each. */
 
 import type { Group } from '../lib/contestants/groups.ts'
-import { RELEASE } from '../lib/release.ts'
 
 /** When a caller gives up. */
 export const DEADLINE_MS = 2000
@@ -11,14 +10,27 @@ export const LOADS = [2, 6, 12]
 export interface Layout {
   /** The replicas that get the calls, in turns. One that is listed twice gets twice the calls. */
   readonly turns: readonly number[]
+  /** The time in which admission control adapts, before the window starts. */
+  readonly settleMs: number
   /** The time in which served calls are counted. */
   readonly windowMs: number
+  /** The share of the replicas that run `BASELINE_COMMIT`, as during a deploy. */
+  readonly oldShare?: number
+}
+
+/** An equal share of 30 is about one call per second, so the window must be long. */
+function createFleet(length: number): Layout {
+  const turns = Array.from({ length }, (_, index) => index)
+  return { turns, settleMs: 8 * DEADLINE_MS, windowMs: 8000 }
 }
 
 export const LAYOUTS = {
-  '2 replicas at 2:1': { turns: [0, 0, 1], windowMs: 4000 },
-  // An equal share is about one call per second, so this window must be longer.
-  '30 replicas': { turns: Array.from({ length: 30 }, (_, index) => index), windowMs: 8000 },
+  '2 replicas at 2:1': { turns: [0, 0, 1], settleMs: 5 * DEADLINE_MS, windowMs: 4000 },
+  '10 replicas': createFleet(10),
+  '30 replicas': createFleet(30),
+  '100 replicas': createFleet(100),
+  '15 old, 15 new': { ...createFleet(30), oldShare: 1 / 2 },
+  '30 old': { ...createFleet(30), oldShare: 1 },
 } as const satisfies Readonly<Record<string, Layout>>
 
 export interface Scenario {
@@ -33,12 +45,16 @@ export const SCENARIOS: readonly Scenario[] = [
   { layout: '30 replicas', givesUpBy: 'signal' },
 ]
 
+/** These run only with the defaults, and at `OTHER_FLEETS_LOAD`. */
+export const OTHER_FLEETS = ['10 replicas', '100 replicas', '15 old, 15 new', '30 old'] as const
+export const OTHER_FLEETS_LOAD = 6
+
 export interface Variant {
   readonly name: string
-  readonly library: 'holdfast' | 'release' | 'redis-semaphore'
+  readonly library: 'holdfast' | 'redis-semaphore'
   readonly maxWaiters?: number
-  /** The time under load before the window starts. */
-  readonly settleMs: number
+  /** Replaces that of the layout. */
+  readonly settleMs?: number
   readonly loads: readonly number[]
   /** The servers that the variant runs on, if not all. */
   readonly groups?: readonly Group[]
@@ -48,8 +64,7 @@ export interface Variant {
 const COMPARISON = { settleMs: 2 * DEADLINE_MS, loads: LOADS }
 
 export const VARIANTS: readonly Variant[] = [
-  // Admission control starts only once timeouts persist, and then needs time to adapt.
-  { name: 'defaults', library: 'holdfast', settleMs: 5 * DEADLINE_MS, loads: LOADS },
+  { name: 'defaults', library: 'holdfast', loads: LOADS },
   {
     ...COMPARISON,
     name: '`maxWaiters: 32`',
@@ -57,7 +72,6 @@ export const VARIANTS: readonly Variant[] = [
     maxWaiters: 32,
     groups: ['redis', 'postgres'],
   },
-  { ...COMPARISON, name: `\`${RELEASE}\``, library: 'release' },
   {
     ...COMPARISON,
     name: 'redis-semaphore',
@@ -77,7 +91,13 @@ export function planRuns(group: Group): Run[] {
   const runs = SCENARIOS.flatMap((scenario) =>
     LOADS.flatMap((load) => VARIANTS.map((variant) => ({ ...scenario, variant, load }))),
   )
-  return runs.filter(
+  const others = OTHER_FLEETS.map((layout): Run => ({
+    layout,
+    givesUpBy: 'wait',
+    variant: VARIANTS[0]!,
+    load: OTHER_FLEETS_LOAD,
+  }))
+  return [...runs, ...others].filter(
     ({ variant: { library, loads, groups = [group] }, load, givesUpBy }) =>
       groups.includes(group) &&
       loads.includes(load) &&

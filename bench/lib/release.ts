@@ -1,4 +1,4 @@
-/** The first release of holdfast, which runs from its source in git. */
+/** An earlier release of holdfast, which runs from its source in git. */
 
 import { cpSync, mkdirSync, symlinkSync } from 'node:fs'
 import { join } from 'node:path'
@@ -9,10 +9,10 @@ const ROOT = fileURLToPath(new URL('../..', import.meta.url))
 
 export const RELEASE = FIRST_RELEASE_COMMIT.slice(0, 8)
 
-/** Checks out the first release into a new folder. */
-export function checkOutRelease(folder: string): void {
+/** Checks out a release into a new folder. */
+export function checkOutRelease(folder: string, commit = FIRST_RELEASE_COMMIT): void {
   mkdirSync(folder)
-  extractSource(FIRST_RELEASE_COMMIT, folder)
+  extractSource(commit, folder)
   cpSync(join(ROOT, 'package.json'), join(folder, 'package.json'))
   symlinkSync(join(ROOT, 'node_modules'), join(folder, 'node_modules'))
 }
