@@ -111,7 +111,7 @@ function setUp() {
 test('no event is missed while the queue is being read', async () => {
   const { cache, notifiedTokens, watch, replyToRead, createWatchedRequest } = setUp()
   cache.watchRequest(createWatchedRequest('b', 12))
-  watch().onCreated()
+  watch().onCreated(0)
   watch().onEvents([putEvent('b', 12)])
   watch().onEvents([deleteEvent('a', 13)])
   await replyToRead(12, { a: 9, b: 12 })
@@ -121,7 +121,7 @@ test('no event is missed while the queue is being read', async () => {
 test('an event that is older than the read changes nothing', async () => {
   const { cache, notifiedTokens, watch, replyToRead, createWatchedRequest } = setUp()
   cache.watchRequest(createWatchedRequest('b', 12))
-  watch().onCreated()
+  watch().onCreated(0)
   await replyToRead(14, { c: 11, b: 12 })
   watch().onEvents([putEvent('a', 9), deleteEvent('a', 13)])
   expect(notifiedTokens).toEqual([])
@@ -131,7 +131,7 @@ test('an event that is older than the read changes nothing', async () => {
 
 test('a request that the cache has not seen yet is not treated as deleted', async () => {
   const { cache, notifiedTokens, watch, replyToRead, createWatchedRequest } = setUp()
-  watch().onCreated()
+  watch().onCreated(0)
   await replyToRead(10, { a: 9 })
   cache.watchRequest(createWatchedRequest('b', 12))
   watch().onEvents([putEvent('x', 11)])
@@ -143,7 +143,7 @@ test('a request that the cache has not seen yet is not treated as deleted', asyn
 
 test('a request is not mistaken for an earlier one that had the same key', async () => {
   const { cache, notifiedTokens, watch, replyToRead, createWatchedRequest } = setUp()
-  watch().onCreated()
+  watch().onCreated(0)
   await replyToRead(10, { a: 9 })
   cache.watchRequest(createWatchedRequest('a', 13))
   watch().onEvents([deleteEvent('a', 11), putEvent('b', 12), putEvent('a', 13)])
@@ -155,7 +155,7 @@ test('a request is not mistaken for an earlier one that had the same key', async
 test('a value of an unsupported version does not stop the events that follow it', async () => {
   const { cache, notifiedTokens, watch, replyToRead, createWatchedRequest } = setUp()
   cache.watchRequest(createWatchedRequest('b', 12))
-  watch().onCreated()
+  watch().onCreated(0)
   await replyToRead(12, { a: 9, b: 12 })
   const newer = { ...createKeyValue('c', 13), value: Buffer.from('{"holdfast":9}') }
   watch().onEvents([{ type: EVENT_TYPE.put, kv: newer }, deleteEvent('a', 14)])
@@ -165,10 +165,10 @@ test('a value of an unsupported version does not stop the events that follow it'
 test('a reopened stream reloads the queue, because events may have been missed', async () => {
   const { cache, notifiedTokens, watch, replyToRead, createWatchedRequest } = setUp()
   cache.watchRequest(createWatchedRequest('b', 12))
-  watch().onCreated()
+  watch().onCreated(0)
   await replyToRead(12, { a: 9, b: 12 })
   expect(notifiedTokens).toEqual([])
-  watch().onCreated()
+  watch().onCreated(0)
   await replyToRead(13, { b: 12 })
   expect(notifiedTokens).toEqual([12])
 })
@@ -176,12 +176,12 @@ test('a reopened stream reloads the queue, because events may have been missed',
 test('a rejected watch reloads the queue, and notifies requests that were deleted', async () => {
   const { cache, notifiedTokens, watch, replyToRead, createWatchedRequest, time } = setUp()
   cache.watchRequest(createWatchedRequest('a', 9))
-  watch().onCreated()
+  watch().onCreated(0)
   await replyToRead(10, { a: 9 })
   expect(notifiedTokens.splice(0)).toEqual([9])
   watch().onRejected(new EtcdError(GRPC_STATUS.permissionDenied, 'refused'))
   await time.advance(1000)
-  watch().onCreated()
+  watch().onCreated(0)
   await replyToRead(20, { b: 12 })
   expect(notifiedTokens).toEqual([9])
 })
@@ -199,8 +199,8 @@ test('a cache becomes idle a second after its last request is unwatched', async 
 
 test('two failed reads restart the watch once', async () => {
   const { time, watch, watchCount, failReads } = setUp()
-  watch().onCreated()
-  watch().onCreated()
+  watch().onCreated(0)
+  watch().onCreated(0)
   await failReads()
   await time.advance(10_000)
   expect(watchCount()).toBe(2)
@@ -321,7 +321,7 @@ describe('with several revisions in a response, and several events in a revision
           previous = current
         }
         const [, handlers] = watch.mock.lastCall!
-        handlers.onCreated()
+        handlers.onCreated(0)
         for (const [index, { length }] of responses.entries()) {
           if (index === responsesBeforeRead) {
             replyToRead(history[readIndex]!)
