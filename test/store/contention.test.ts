@@ -321,6 +321,11 @@ test.each([1, 2, 3, 4, 5])(
     void fixture.sendAcquire(backend, fixture.createRequest(longLease))
     await fixture.time.advance(2000)
     expect(conflictCount).toBeLessThan(20)
+    // The new command must arrive during a backoff, and not during the round before one.
+    const countBefore = conflictCount
+    const hasConflictedAgain = (): boolean => conflictCount > countBefore
+    while (!hasConflictedAgain()) await fixture.time.advance(1)
+    await fixture.time.advance(5)
     isOver = true
     const sentAt = fixture.time.now
     expect(await fixture.acquire(backend)).toMatchObject({ status: 'rejected' })
